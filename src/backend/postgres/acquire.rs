@@ -121,7 +121,7 @@ impl Session {
         let key = Key::new(name);
         let waiter = self.local_queues.enter(&key);
         // This permit limits how many of the client's tasks wait on the server for this lock.
-        let _turn = self.local_turn(&waiter, name, params).await?;
+        let _local_permit = self.local_turn(&waiter, name, params).await?;
         // Counts this call among the client's waiters, which poll less often as their number grows.
         let _polling = self.polling.token();
 
@@ -147,25 +147,24 @@ impl Session {
             // 2. Return a usable grant. A refusal, as for a busy lock, is not a failed request.
             let has_failed = attempt.is_err();
             let has_timed_out = matches!(attempt, Err(NodeFailure::Timeout { .. }));
-            let (error, interval) = match self.judge(name, params, attempt, &mut position) {
+            let (error, poll_interval) = match self.judge(name, params, attempt, &mut position) {
                 Verdict::Acquired { token, timer } => return Ok(Lease { claim, token, timer }),
                 Verdict::Final(error) => return Err(error),
                 Verdict::NotAcquired { error, interval } => (error, interval),
             };
 
             // 3. Decide whether to keep waiting.
-            if error.is_contended() {
-                if !params.may_queue {
-                    // This caller waits only for an outage to end, and not for a held lock.
-                    return Err(error);
-                }
-            } else {
+            if error.is_contended() && !params.may_queue {
+                // This caller waits only for an outage to end, and not for a held lock.
+                return Err(error);
+            }
+            if !error.is_contended() {
                 // The attempt may hold the lock despite the error. Record its owner ID, so that the
                 // client can tell after a later refusal whether its own attempt is in the way.
                 self.claims.abandoned.record(&claim.lock.to_string(), claim.owner, params.ttl);
             }
-            let left = deadline.since(clock.now());
-            if left.is_zero() || !error.is_retryable() {
+            let wait_left = deadline.since(clock.now());
+            if wait_left.is_zero() || !error.is_retryable() {
                 // If the request timed out, `give_up` looks for the cause, such as a stalled commit.
                 return Err(self.give_up(&claim, error, has_timed_out).await);
             }
@@ -181,7 +180,7 @@ impl Session {
 
             // 5. Wait for a wake-up or the next poll. After a failed request, also wait for the
             //    client's shared backoff, which may outlast the deadline.
-            timeout(interval.min(left), claim.turn.notified()).await.ok();
+            timeout(poll_interval.min(wait_left), claim.turn.notified()).await.ok();
             let may_retry = !has_failed || self.may_retry_by(deadline).await;
             if !may_retry {
                 return Err(self.give_up(&claim, error, has_timed_out).await);

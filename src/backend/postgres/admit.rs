@@ -63,8 +63,16 @@ impl Request {
             return unsupported("only the owner of the schema quorumlock can shorten a quarantine");
         }
 
-        // A held lock with a longer TTL disproves the operator's claim. The column `ttl_ms` is the
-        // most time that a lease can have left, or NULL if schema revision 1 granted it.
+        self.check_held_ttls().await?;
+
+        let quarantine_left = self.remaining().await?;
+        Ok(quarantine_left.min(self.ttl))
+    }
+
+    /// Fails with `Held` if a held lock has a longer TTL than the operator has stated.
+    async fn check_held_ttls(&self) -> Result<(), AdmitError> {
+        // The column `ttl_ms` is the most time that a lease can have left, or NULL if schema
+        // revision 1 granted it.
         let held = self
             .value(format!(
                 "SELECT remaining || ' ' || encode(name, 'hex') FROM (
@@ -81,9 +89,7 @@ impl Request {
             let lock = Some(name.strip_prefix(&self.locks).unwrap_or(&name).to_owned());
             return Err(AdmitError::Held { lock, ttl: duration(ms) });
         }
-
-        let quarantine_left = self.remaining().await?;
-        Ok(quarantine_left.min(self.ttl))
+        Ok(())
     }
 
     /// Shortens the quarantine to at most `self.ttl`, and waits for its end.

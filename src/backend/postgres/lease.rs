@@ -66,9 +66,10 @@ impl Lease {
         loop {
             // The other half of the validity leaves time to reconnect if the connection was dropped
             // silently.
-            let limit = self.remaining().div_f64(2.0).clamp(MIN_RENEWAL_TIMEOUT, cap);
+            let call_timeout = self.remaining().div_f64(2.0).clamp(MIN_RENEWAL_TIMEOUT, cap);
             // `reserved` selects the connection for renewals.
-            let call = self.call("extend", &ttl_ms(ttl).to_string()).reserved().timeout(limit);
+            let call =
+                self.call("extend", &ttl_ms(ttl).to_string()).reserved().timeout(call_timeout);
             let reply = self.pool().call(call).await?;
 
             match reply.word(0) {

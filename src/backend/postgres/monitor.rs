@@ -17,10 +17,10 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    pool::{Call, Pool},
+    pool::{Call, Pool, Reply},
     quarantine::{self, Expectation},
     replication,
-    schema::{self, Revision},
+    schema::{self, Revision, Survey},
 };
 use crate::{
     backend::{
@@ -142,16 +142,13 @@ impl Monitor {
         let quarantine_cause = reply.word(2);
         let longest_ttl = Duration::from_millis(reply.number(3)?);
 
-        // A slow reply measures the server's clock poorly, so it is used only if there is no sample yet.
-        let received = self.pool.clock.now();
-        if self.server_clock.borrow().is_none() || received.since(reply.sent) < TOLERANCE {
-            let unix_ms = reply.number(0)?;
-            self.server_clock.send_replace(Some((unix_ms, received)));
-        }
+        self.sample_server_clock(&reply)?;
 
         self.revision = Some(revision);
-        // `expectation` records that the schema has been in use, and its longest TTL. The next probe
-        // sends both, so that a server that has lost its data still quarantines itself for long enough.
+
+        // Keep the longest TTL for the next probe, so that a server that loses its data still
+        // quarantines itself for long enough. During a quarantine, `after` discards that TTL instead,
+        // because sending it again would lengthen a quarantine that an operator has shortened.
         self.expectation = self.expectation.after(quarantine_left, longest_ttl);
 
         if quarantine_left.is_zero() {
@@ -159,6 +156,17 @@ impl Monitor {
             self.check_writes().await?;
         }
         Ok(quarantine::state(previous, quarantine_left, quarantine_cause))
+    }
+
+    /// Publishes the server's time, which is the first word of a probe's `reply`.
+    fn sample_server_clock(&self, reply: &Reply) -> Result<(), NodeFailure> {
+        // A slow reply measures the server's clock poorly, so it is used only if there is no sample yet.
+        let received = self.pool.clock.now();
+        if self.server_clock.borrow().is_none() || received.since(reply.sent) < TOLERANCE {
+            let unix_ms = reply.number(0)?;
+            self.server_clock.send_replace(Some((unix_ms, received)));
+        }
+        Ok(())
     }
 
     /// Takes the schema's revision out of the cache. Prepares the schema instead if the cache is
@@ -224,28 +232,34 @@ impl Monitor {
             schema::check_privileges(pool).await?;
         }
 
-        // An outdated schema remains usable. If it is not upgraded now, the first probe after
-        // `next_upgrade` calls this function again.
-        self.next_upgrade = due_after(UPGRADE_INTERVAL);
-        let tries_upgrade = survey.can_upgrade() && !self.inspect_only;
-        if tries_upgrade {
-            if let Err(error) = schema::upgrade(pool).await {
-                tracing::warn!(node = %pool.name, %error, "cannot upgrade the schema yet");
-            }
-        }
-
-        // After an installation or upgrade, read the revision again. Another client, possibly of an earlier
-        // release, may have changed the schema first.
-        let revision = match survey.revision {
-            Some(revision) if !tries_upgrade => revision,
-            Some(_) | None => schema::survey(pool).await?.revision.unwrap_or(Revision::Current),
-        };
+        let revision = self.upgrade_if_possible(&survey).await?;
 
         // A missing settings row is an error only in the first revision, because later ones recreate it.
         if revision == Revision::First && !has_settings {
             return Err(NodeFailure::Unfit { reason: NO_SETTINGS.to_owned() });
         }
         Ok(Schema::Installed(revision))
+    }
+
+    /// Upgrades an outdated schema if this client may, and returns the resulting revision. `survey`
+    /// describes the schema as the client found it, before any installation.
+    ///
+    /// A failed upgrade is only logged, because an outdated schema remains usable. The first probe
+    /// after `next_upgrade` tries again.
+    async fn upgrade_if_possible(&mut self, survey: &Survey) -> Result<Revision, NodeFailure> {
+        let pool = &*self.pool;
+        self.next_upgrade = due_after(UPGRADE_INTERVAL);
+        if survey.can_upgrade() && !self.inspect_only {
+            if let Err(error) = schema::upgrade(pool).await {
+                tracing::warn!(node = %pool.name, %error, "cannot upgrade the schema yet");
+            }
+        } else if let Some(unchanged) = survey.revision {
+            return Ok(unchanged);
+        }
+
+        // After an installation or upgrade, read the revision again. Another client, possibly of an
+        // earlier release, may have changed the schema first.
+        Ok(schema::survey(pool).await?.revision.unwrap_or(Revision::Current))
     }
 }
 

@@ -58,8 +58,7 @@ impl Session {
         let reply = match result {
             Ok(reply) => reply,
             Err(failure) => {
-                let is_schema_outdated = self.lacks_tickets(&failure).await;
-                if is_schema_outdated {
+                if self.is_caused_by_outdated_schema(&failure).await {
                     return Err(NEEDS_UPGRADE.into());
                 }
                 return Err(unconfirmed(failure));
@@ -81,16 +80,7 @@ impl Session {
             return Err(DetachError::Lost);
         }
 
-        // The reply is `detached <database> <generation>`. The ticket stores both for `resume` to check.
-        let hex_word = |index: usize| {
-            u64::from_str_radix(reply.word(index), 16).map_err(|_| unconfirmed(reply.unexpected()))
-        };
-        let database = hex_word(1)?;
-        let generation = hex_word(2)?;
-        let origin = Origin {
-            deployment: self.deployment(),
-            generations: vec![Some(database), Some(generation)],
-        };
+        let origin = self.parse_origin(&reply).map_err(unconfirmed)?;
 
         // The ticket owns the lock now, so neither claim may release it.
         detached.settle();
@@ -100,6 +90,19 @@ impl Session {
             id,
             expires_ms: self.now_ms().saturating_add(millis(keep_for)),
             origin,
+        })
+    }
+
+    /// Parses the reply `detached <database> <generation>` into the origin that `resume` checks.
+    fn parse_origin(&self, reply: &Reply) -> Result<Origin, NodeFailure> {
+        let hex_word = |index: usize| {
+            u64::from_str_radix(reply.word(index), 16).map_err(|_| reply.unexpected())
+        };
+        let database = hex_word(1)?;
+        let generation = hex_word(2)?;
+        Ok(Origin {
+            deployment: self.deployment(),
+            generations: vec![Some(database), Some(generation)],
         })
     }
 
@@ -140,8 +143,7 @@ impl Session {
         let reply = match self.pool.call(call).await {
             Ok(reply) => reply,
             Err(failure) => {
-                let is_schema_outdated = self.lacks_tickets(&failure).await;
-                if is_schema_outdated {
+                if self.is_caused_by_outdated_schema(&failure).await {
                     // The schema predates tickets, so this database cannot have issued one.
                     claim.settle();
                     return Err(ResumeError::Foreign);
@@ -210,7 +212,7 @@ impl Session {
         fingerprint(&["postgres", &self.prefix])
     }
 
-    async fn lacks_tickets(&self, failure: &NodeFailure) -> bool {
+    async fn is_caused_by_outdated_schema(&self, failure: &NodeFailure) -> bool {
         matches!(failure, NodeFailure::Unfit { .. } | NodeFailure::Rejected { .. })
             && schema::is_first_revision(&self.pool).await == Ok(true)
     }

@@ -92,15 +92,16 @@ impl Settings {
                 continue;
             }
 
-            let Err(reason) = settings.apply(&Parameter::new(key, value)) else { continue };
-
-            // An unsupported variable may be meant for another program, so it is ignored. The exception
-            // is `PGSERVICE` if the string names no host, because libpq would take the server from it.
-            let selects_server = *key == "service" && !has_host;
-            if contains(UNSUPPORTED, key) && !selects_server {
+            if let Err(reason) = settings.apply(&Parameter::new(key, value)) {
+                // An unsupported variable may be meant for another program, so it is ignored. The
+                // exception is `PGSERVICE` if the string names no host, because libpq would take the
+                // server from it.
+                let selects_server = *key == "service" && !has_host;
+                let may_ignore = contains(UNSUPPORTED, key) && !selects_server;
+                if !may_ignore {
+                    return Err(format!("{name}: {reason}"));
+                }
                 tracing::warn!(%reason, "{name} is ignored");
-            } else {
-                return Err(format!("{name}: {reason}"));
             }
         }
         Ok(settings)
@@ -147,18 +148,20 @@ impl Settings {
 
         let lowercase_value = text.to_ascii_lowercase();
         match (key, lowercase_value.as_str()) {
-            // TLS settings. `raise` sets a minimum for the mode.
+            // TLS settings.
             ("sslmode", mode) => ssl.mode = Some(Mode::parse(mode)?),
             ("sslrootcert", _) => ssl.root_cert = path(),
             ("sslcert", _) => ssl.cert = path(),
             ("sslkey", _) => ssl.key = path(),
-            ("ssl", "true" | "1") | ("requiressl", "1") => ssl.raise(Mode::Require),
+            ("ssl", "true" | "1") | ("requiressl", "1") => ssl.require_at_least(Mode::Require),
             // This disables TLS only if no mode has been set.
             ("ssl", "false" | "0" | "disable") => ssl.mode = ssl.mode.or(Some(Mode::Disable)),
-            ("ssl", mode) => ssl.raise(Mode::parse(mode).map_err(|_| invalid(parameter))?),
+            ("ssl", mode) => {
+                ssl.require_at_least(Mode::parse(mode).map_err(|_| invalid(parameter))?)
+            }
             ("sslaccept", "strict")
             | ("sslfactory", "org.postgresql.ssl.defaultjavasslfactory") => {
-                ssl.raise(Mode::VerifyFull);
+                ssl.require_at_least(Mode::VerifyFull);
             }
             ("sslsni", flag @ ("0" | "1")) => ssl.omits_server_name = flag == "0",
             // An empty value counts as unset.

@@ -79,7 +79,7 @@ pub(crate) struct SslParams {
 }
 
 impl SslParams {
-    pub(super) fn raise(&mut self, floor: Mode) {
+    pub(super) fn require_at_least(&mut self, floor: Mode) {
         self.floor = self.floor.max(floor);
     }
 
@@ -108,9 +108,11 @@ impl SslParams {
     fn inherit_protocol(&mut self, variables: Variables<'_>) -> Result<(), String> {
         if self.mode.is_none() {
             if let Some(mode) = variables("PGSSLMODE") {
-                self.raise(Mode::parse(&mode).map_err(|reason| format!("PGSSLMODE: {reason}"))?);
+                self.require_at_least(
+                    Mode::parse(&mode).map_err(|reason| format!("PGSSLMODE: {reason}"))?,
+                );
             } else if variables("PGREQUIRESSL").as_deref() == Some("1") {
-                self.raise(Mode::Require);
+                self.require_at_least(Mode::Require);
             }
         }
 
@@ -139,7 +141,7 @@ impl SslParams {
     fn inherit_roots(&mut self, variables: Variables<'_>) {
         let inherited = variables("PGSSLROOTCERT");
         if self.root_cert.is_some() || inherited.as_deref() == Some("system") {
-            self.raise(Mode::VerifyCa);
+            self.require_at_least(Mode::VerifyCa);
         }
 
         if self.root_cert.is_none() {
@@ -299,7 +301,7 @@ impl SslParams {
         if self.mode() == Mode::VerifyCa {
             options = options.skip_host_name();
         }
-        self.raise(Mode::Require);
+        self.require_at_least(Mode::Require);
         options.client_config()
     }
 

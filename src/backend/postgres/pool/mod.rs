@@ -231,14 +231,14 @@ impl Pool {
             call.timeout = call.timeout.max(self.connector.node_timeout);
         }
         // The driver task that serves the queue enforces `call.timeout`, but its runtime may be blocked.
-        // This second limit covers that case, and includes the time to connect.
-        let limit = call.timeout.saturating_add(self.connector.timeout);
+        // This second timeout covers that case, and includes the time to connect.
+        let outer_timeout = call.timeout.saturating_add(self.connector.timeout);
 
         let mut is_repeated = false;
         loop {
-            let result = timeout(limit, self.submit(call.clone()))
+            let result = timeout(outer_timeout, self.submit(call.clone()))
                 .await
-                .map_err(|_| NodeFailure::Timeout { after: limit })?;
+                .map_err(|_| NodeFailure::Timeout { after: outer_timeout })?;
             match result.unwrap_or(Err(NodeFailure::ShutDown)) {
                 Err(NodeFailure::Disconnected { .. }) if !is_repeated => {
                     is_repeated = true;

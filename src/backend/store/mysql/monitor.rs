@@ -36,7 +36,7 @@ const RECREATE_AFTER: Duration = Duration::from_secs(15);
 #[derive(Default)]
 pub(super) struct Monitor {
     /// Whether the privileges and the tables were checked since the latest failure.
-    is_checked: AtomicBool,
+    has_passed_full_check: AtomicBool,
     is_stalled: AtomicBool,
     /// Whether a client that may write has prepared the tables.
     has_writer: AtomicBool,
@@ -122,7 +122,7 @@ impl Monitor {
     /// Records that `probe` has found usable tables at `now`, so that later probes can check less.
     fn record_passed_checks(&self, probe: &Probe, now: Moment) {
         self.has_writer.fetch_or(!probe.is_read_only, Ordering::Relaxed);
-        self.is_checked.store(true, Ordering::Relaxed);
+        self.has_passed_full_check.store(true, Ordering::Relaxed);
         *self.installed.lock() = Some(now);
     }
 
@@ -137,10 +137,10 @@ impl Monitor {
         probe: &Probe,
         if_missing: IfMissing,
     ) -> sqlx::Result<Result<Option<i64>>> {
-        // `is_checked` means that a probe has passed the full check since the latest failure. An
-        // overlapping probe may have set it during a stall, so a known stall still forces the check.
-        let may_skip_checks =
-            self.is_checked.load(Ordering::Relaxed) && !self.is_stalled.load(Ordering::Relaxed);
+        // An overlapping probe may have passed the full check during a stall, so a known stall
+        // still forces the check.
+        let may_skip_checks = self.has_passed_full_check.load(Ordering::Relaxed)
+            && !self.is_stalled.load(Ordering::Relaxed);
         if may_skip_checks {
             return Ok(Ok(Some(state::created(connection).await?)));
         }
@@ -191,7 +191,7 @@ impl Call<'_> {
 impl Drop for Call<'_> {
     fn drop(&mut self) {
         if let Some(monitor) = self.0 {
-            monitor.is_checked.store(false, Ordering::Relaxed);
+            monitor.has_passed_full_check.store(false, Ordering::Relaxed);
         }
     }
 }

@@ -104,13 +104,10 @@ impl Server {
             Err(error) => Err(error),
         };
 
-        // 3. A connection from the application's pool may only return there once its session
-        //    settings are restored.
-        if let Checkout::Shared(borrowed) = &mut checkout {
-            let has_replied = matches!(result, Ok(_) | Err(Error::Database(_)));
-            if has_replied {
-                borrowed.is_reusable = borrowed.connection.execute(sql::RETURN).await.is_ok();
-            }
+        // 3. Undo the session settings. Without a reply, the connection is closed anyway.
+        let has_replied = matches!(result, Ok(_) | Err(Error::Database(_)));
+        if has_replied {
+            restore_settings_if_borrowed(&mut checkout).await;
         }
 
         // 4. Keep or close the connection.
@@ -159,4 +156,12 @@ async fn set_up(checkout: &mut Checkout<'_, MySql>) -> sqlx::Result<()> {
         checkout.connection().execute(sql::SETUP).await?;
     }
     Ok(())
+}
+
+/// Undoes [`set_up`] on a connection from the application's pool, which may only return there if
+/// this succeeds. A private connection keeps its settings.
+async fn restore_settings_if_borrowed(checkout: &mut Checkout<'_, MySql>) {
+    if let Checkout::Shared(borrowed) = checkout {
+        borrowed.is_reusable = borrowed.connection.execute(sql::RETURN).await.is_ok();
+    }
 }

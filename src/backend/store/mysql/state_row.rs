@@ -74,10 +74,10 @@ pub(super) enum IfMissing {
 struct StateRow {
     /// Whether the row names this server, and the server has not restarted since.
     is_current: bool,
-    must_advance: bool,
+    is_counter_stale: bool,
     covers_ttl: bool,
     /// The generation, until its quarantine is settled.
-    unsettled: Option<u64>,
+    quarantine_generation: Option<u64>,
     created: i64,
     longest_ms: i64,
     /// The rest of the quarantine, by the server's clock.
@@ -128,14 +128,22 @@ pub(super) async fn synchronize(
             break;
         }
         let Some(statement) = next_statement else { break };
-        match statement.execute(&mut *connection).await {
-            Ok(_) => {}
-            // Another client has written the row first. The next step reads the result.
-            Err(error) if number(&error) == Some(DUPLICATE_KEY) || is_collision(&error) => {}
-            Err(error) => return Err(error),
-        }
+        execute_ignoring_races(connection, statement).await?;
     }
     Ok(Ok(state))
+}
+
+/// Runs a statement that writes the state row. Also succeeds if the statement loses a race with
+/// another client, so the caller must read the row to learn the result.
+async fn execute_ignoring_races(
+    connection: &mut MySqlConnection,
+    statement: Statement<'_>,
+) -> sqlx::Result<()> {
+    match statement.execute(connection).await {
+        Ok(_) => Ok(()),
+        Err(error) if number(&error) == Some(DUPLICATE_KEY) || is_collision(&error) => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 /// Returns the rest of the quarantine, even if the server's clock was set back during it.
@@ -179,13 +187,20 @@ impl Update {
 
 impl StateRow {
     fn from_columns(columns: (i64, i64, i64, Option<u64>, i64, i64, i64)) -> Self {
-        let (is_current, must_advance, covers_ttl, unsettled, created, longest_ms, left_ms) =
-            columns;
+        let (
+            is_current,
+            is_counter_stale,
+            covers_ttl,
+            quarantine_generation,
+            created,
+            longest_ms,
+            left_ms,
+        ) = columns;
         Self {
             is_current: is_current != 0,
-            must_advance: must_advance != 0,
+            is_counter_stale: is_counter_stale != 0,
             covers_ttl: covers_ttl != 0,
-            unsettled,
+            quarantine_generation,
             created,
             longest_ms,
             left_ms,
@@ -201,7 +216,7 @@ impl StateRow {
         if !self.is_current {
             return None;
         }
-        let generation = self.unsettled?;
+        let generation = self.quarantine_generation?;
         let age_ms = self.longest_ms.saturating_sub(self.left_ms);
         Lead::new(&generation.to_string(), age_ms)
     }
@@ -244,13 +259,12 @@ impl StateRow {
         }
         // A restart is detected as a jump in the server's `UUID_SHORT()` counter, so the row's copy
         // of that counter must not fall far behind.
-        if self.must_advance {
+        if self.is_counter_stale {
             return Some(sqlx::query(sql::ADVANCE));
         }
 
         // Mark an elapsed quarantine as ended, so that it cannot return when the clock is set back.
-        // Until then, `unsettled` holds the generation that identifies that quarantine.
-        match self.unsettled {
+        match self.quarantine_generation {
             Some(generation) if quarantine.is_zero() => {
                 Some(sqlx::query(sql::SETTLE).bind(generation))
             }

@@ -58,7 +58,7 @@ struct Pace {
     /// The next statement pauses until then.
     not_before: Moment,
     /// Whether a statement has given up on a locked database since the latest successful write.
-    is_locked: bool,
+    has_given_up: bool,
 }
 
 pub(super) struct Turn<'a> {
@@ -225,7 +225,7 @@ impl Database {
 
 impl Turn<'_> {
     pub(super) fn note_write(&mut self) {
-        self.pace.is_locked = false;
+        self.pace.has_given_up = false;
     }
 
     /// Runs a statement, and repeats it while another connection has locked the database. After
@@ -242,10 +242,9 @@ impl Turn<'_> {
         // The previous statement has scheduled a gap, in which other processes can lock the database.
         let pause = pace.not_before.since(now());
 
-        // `is_locked` means that an earlier statement has already given up. The time that this one
-        // has spent queued behind it then counts towards the limit, because a full wait for each
-        // queued statement would exceed the client's timeout.
-        let waiting_since = if pace.is_locked { *requested } else { now() };
+        // If an earlier statement has given up, the time that this one has spent queued counts towards
+        // the limit, because a full wait for each queued statement would exceed the client's timeout.
+        let waiting_since = if pace.has_given_up { *requested } else { now() };
         let deadline = waiting_since.plus(BUSY_LIMIT);
 
         if pause >= MIN_PAUSE {
@@ -262,7 +261,7 @@ impl Turn<'_> {
             }
 
             if is_busy {
-                pace.is_locked = true;
+                pace.has_given_up = true;
             }
             // Schedule the next gap as a sixteenth of this attempt's duration, so that it is longer
             // on a slow disk.

@@ -157,7 +157,7 @@ impl Settings {
             // This disables TLS only if no mode has been set.
             ("ssl", "false" | "0" | "disable") => ssl.mode = ssl.mode.or(Some(Mode::Disable)),
             ("ssl", mode) => {
-                ssl.require_at_least(Mode::parse(mode).map_err(|_| invalid(parameter))?)
+                ssl.require_at_least(Mode::parse(mode).map_err(|_| invalid(parameter))?);
             }
             ("sslaccept", "strict")
             | ("sslfactory", "org.postgresql.ssl.defaultjavasslfactory") => {

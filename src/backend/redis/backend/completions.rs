@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::{FutureExt, future::join_all};
 use tokio::time::timeout;
 
 use super::RedisBackend;
 use crate::{
     backend::{interface::RecordKind, redis::driver::NodeDriver},
-    types::{AcquireError, Answer, NodeFailure, NodeOutcome},
+    types::{AcquireError, Answer, Key, NodeFailure, NodeOutcome},
 };
 
 impl RedisBackend {
@@ -20,22 +20,16 @@ impl RedisBackend {
     ) -> Result<Option<Duration>, AcquireError> {
         let started = self.quorum.clock.now();
         let key = self.key(RecordKind::Completion, key);
-        let limit = self.node_timeout;
-        // `holder` reads the value and TTL of any key, not only of a lock.
-        let read = |driver: &NodeDriver| timeout(limit, driver.holder(key.clone()));
+        let read = |driver| read_ttl(driver, &key, self.node_timeout);
+        let replies = join_all(self.quorum.drivers.iter().map(read)).await;
 
-        let mut longest: Option<Duration> = None;
+        let mut longest = None;
         let mut outcomes = Vec::new();
-        for reply in join_all(self.quorum.drivers.iter().map(read)).await {
-            let stored = match reply {
-                Ok(Ok(stored)) => stored,
-                // The driver dropped the request, or the timeout elapsed.
-                Ok(Err(_)) | Err(_) => Err(NodeFailure::Timeout { after: limit }),
-            };
-            if let Ok(Some((_value, ttl))) = &stored {
-                longest = longest.max(Some(*ttl));
+        for reply in replies {
+            if let Ok(ttl) = reply {
+                longest = longest.max(ttl);
             }
-            outcomes.push(NodeOutcome::from(stored.map(|_| Answer::Done)));
+            outcomes.push(NodeOutcome::from(reply.map(|_| Answer::Done)));
         }
 
         // One copy proves that the job completed. To report that it did not, a quorum must have replied.
@@ -45,4 +39,20 @@ impl RedisBackend {
         }
         Ok(longest)
     }
+}
+
+/// Reads the remaining TTL of `key` on one node. Yields `None` if the key does not exist.
+fn read_ttl(
+    driver: &NodeDriver,
+    key: &Key,
+    node_timeout: Duration,
+) -> impl Future<Output = Result<Option<Duration>, NodeFailure>> {
+    // `holder` reads the value and TTL of any key, not only of a lock.
+    timeout(node_timeout, driver.holder(key.clone())).map(move |reply| {
+        let Ok(Ok(read)) = reply else {
+            // The timeout elapsed, or the driver dropped the request.
+            return Err(NodeFailure::Timeout { after: node_timeout });
+        };
+        Ok(read?.map(|(_value, ttl)| ttl))
+    })
 }

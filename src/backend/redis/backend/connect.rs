@@ -57,13 +57,13 @@ const ERROR_GRACE: Duration = Duration::from_millis(50);
 
 /// Waits until all nodes are connected, or a quorum has been connected for [`GRACE`].
 ///
-/// Fails if a node is *unfit* (misconfigured), or no quorum connects within `limit`. The wait can exceed
-/// `limit` if the quorum depends on a young server.
+/// Fails if a node is *unfit* (misconfigured), or no quorum connects within `timeout`. The wait can exceed
+/// `timeout` if the quorum depends on a young server.
 pub(crate) async fn wait_for_quorum(
     nodes: Vec<&StatusReceiver>,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<(), ConnectError> {
-    let mut wait = QuorumWait::new(limit);
+    let mut wait = QuorumWait::new(timeout);
     let mut events = NodeEvents::new(nodes.iter().copied());
 
     loop {
@@ -78,7 +78,7 @@ pub(crate) async fn wait_for_quorum(
         // During a failover, an address can briefly lead to a replica. That is only an error if it lasts
         // until the connect timeout.
         if let Some(error) = replica_error {
-            let has_changed = changes_by(wait.end, &mut events).await;
+            let has_changed = changes_by(wait.connect_deadline, &mut events).await;
             if has_changed {
                 continue;
             }
@@ -92,7 +92,7 @@ pub(crate) async fn wait_for_quorum(
         let has_changed = changes_by(deadline, &mut events).await;
         if !has_changed {
             // Reaching the deadline is not an error in itself: a connected quorum is enough.
-            return check_connected(observed, wait.started, limit);
+            return check_connected(observed, wait.started, timeout);
         }
     }
 }
@@ -105,7 +105,7 @@ async fn changes_by(deadline: Instant, events: &mut NodeEvents) -> bool {
 /// Decides how long [`wait_for_quorum`] waits for the next change of state.
 struct QuorumWait {
     started: Instant,
-    end: Instant,
+    connect_deadline: Instant,
     /// When the [`grace`] period for the remaining nodes began.
     grace_since: Option<Instant>,
     /// Whether the quorum has depended on a young server. This stays set, because another client can change
@@ -116,8 +116,8 @@ struct QuorumWait {
 impl QuorumWait {
     fn new(limit: Duration) -> Self {
         let started = Instant::now();
-        let end = due_after(limit.saturating_add(ERROR_GRACE));
-        Self { started, end, grace_since: None, awaits_young: false }
+        let connect_deadline = due_after(limit.saturating_add(ERROR_GRACE));
+        Self { started, connect_deadline, grace_since: None, awaits_young: false }
     }
 
     fn note_young_server(&mut self, observed: &[NodeStatus], causes: &[Option<Transient>]) {
@@ -131,22 +131,23 @@ impl QuorumWait {
     }
 
     /// Returns the deadline for the next change of a node's state, or `None` if connecting is done.
-    ///
-    /// While a quorum is missing, that is normally `self.end`, the end of the connect timeout.
     fn deadline(&mut self, observed: &[NodeStatus]) -> Option<Instant> {
         let settled = count_settled(observed);
         let voting = observed.iter().filter(|status| status.state == NodeState::Voting).count();
         let quorum = majority::quorum(observed.len());
         if settled < quorum {
-            return Some(self.end);
+            return Some(self.connect_deadline);
         }
 
         // If the quorum needs a young server's vote, wait for its quarantine to end, even past the connect
         // timeout. Otherwise, a `try_acquire` right after connecting would fail.
-        let extended_end = self.end.checked_add(MAX_YOUNG_SERVER_WAIT).unwrap_or(self.end);
+        let young_server_deadline = self
+            .connect_deadline
+            .checked_add(MAX_YOUNG_SERVER_WAIT)
+            .unwrap_or(self.connect_deadline);
         let quorum_needs_young = self.awaits_young && voting < quorum;
-        if quorum_needs_young && any_votes_by(observed, extended_end) {
-            return Some(extended_end);
+        if quorum_needs_young && any_votes_by(observed, young_server_deadline) {
+            return Some(young_server_deadline);
         }
 
         // Keep waiting if a quarantine is about to end, or if the nodes that are being inspected would
@@ -154,7 +155,7 @@ impl QuorumWait {
         let expects_more_votes =
             any_votes_by(observed, due_after(SOON)) || needs_joining_nodes(observed, voting);
         if expects_more_votes {
-            return Some(self.end);
+            return Some(self.connect_deadline);
         }
         if settled == observed.len() {
             return None;

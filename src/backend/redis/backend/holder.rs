@@ -17,7 +17,7 @@ use crate::{
             quorum::Quorum,
         },
     },
-    runtime::due_after,
+    runtime::{Moment, due_after},
     types::{
         AcquireError, Answer, ErrorCode, Holder, Key, NodeFailure, NodeOutcome, OwnerId, quorum,
         schedule::is_plausible,
@@ -59,7 +59,7 @@ fn is_free(responses: &[Response], nodes: usize) -> bool {
 }
 
 /// Returns the owner that has the key on a quorum of `nodes`, if any.
-fn decide(responses: &[Response], nodes: usize) -> Option<Holder> {
+fn quorum_holder(responses: &[Response], nodes: usize) -> Option<Holder> {
     let (value, mut left) =
         keys_by_owner(responses).into_iter().find(|(_, left)| left.len() >= quorum(nodes))?;
 
@@ -100,11 +100,11 @@ fn answer(response: &Response) -> Answer {
 }
 
 /// Returns the owner that has the lock's key on a quorum of nodes, or `None` if no owner can have a quorum.
-/// Fails if the replies that arrive within `limit` prove neither.
+/// Fails if the replies that arrive within `node_timeout` prove neither.
 pub(crate) async fn holder(
     quorum: &Quorum,
     key: &Key,
-    limit: Duration,
+    node_timeout: Duration,
 ) -> Result<Option<Holder>, AcquireError> {
     let mut reads = FuturesUnordered::new();
     for (index, driver) in quorum.drivers.iter().enumerate() {
@@ -115,7 +115,8 @@ pub(crate) async fn holder(
     let nodes = quorum.drivers.len();
     let mut responses = Vec::new();
     // The outcomes are only for the error, where a node without a reply appears as timed out.
-    let mut outcomes = vec![NodeOutcome::Failed(NodeFailure::Timeout { after: limit }); nodes];
+    let mut outcomes =
+        vec![NodeOutcome::Failed(NodeFailure::Timeout { after: node_timeout }); nodes];
 
     // Collect the replies, and stop as soon as one owner has the key on a quorum.
     let find_holder = async {
@@ -133,13 +134,13 @@ pub(crate) async fn holder(
 
             *outcome = NodeOutcome::Answered(answer(&response));
             responses.push(response);
-            if let Some(holder) = decide(&responses, nodes) {
+            if let Some(holder) = quorum_holder(&responses, nodes) {
                 return Some(with_age(holder, quorum));
             }
         }
         None
     };
-    let holder = timeout(limit, find_holder).await.unwrap_or(None);
+    let holder = timeout(node_timeout, find_holder).await.unwrap_or(None);
 
     if holder.is_some() || is_free(&responses, nodes) {
         return Ok(holder);
@@ -162,23 +163,25 @@ pub(super) async fn stored_owners(quorum: &Quorum, key: Key, limit: Duration) ->
 pub(super) fn polled(quorum: &Quorum, replies: Vec<Response>) -> Option<PolledLock> {
     let interpret = |reply: Response| as_lock(Ok(reply), quorum.has_raw_keys()).ok();
     let responses: Vec<_> = replies.into_iter().filter_map(interpret).collect();
-    let holder = decide(&responses, quorum.drivers.len());
+    let holder = quorum_holder(&responses, quorum.drivers.len());
     (holder.is_some() || is_free(&responses, quorum.drivers.len())).then(|| PolledLock::of(holder))
 }
 
 /// The replies about one lock of a listing.
 #[derive(Clone, Default)]
-struct Listed {
+struct LockReplies {
     responses: Vec<Response>,
     /// The longest queue on any node.
     waiters: Option<usize>,
 }
 
-impl Listed {
+impl LockReplies {
     /// Returns a detached lock that too few nodes have. It still takes away their votes.
     fn leftover(&self) -> Option<Holder> {
-        let holders =
-            self.responses.iter().filter_map(|response| decide(std::slice::from_ref(response), 1));
+        let holders = self
+            .responses
+            .iter()
+            .filter_map(|response| quorum_holder(std::slice::from_ref(response), 1));
         holders.filter(Holder::is_detached).max_by_key(|holder| holder.remaining)
     }
 
@@ -199,22 +202,57 @@ impl Listed {
     }
 }
 
-/// Returns each lock's holder, or `None` while the replies leave any of them undetermined.
-fn determine_holders(
-    quorum: &Quorum,
-    locks: &[Listed],
+/// The replies that [`holders`] has received so far.
+struct Listing<'a> {
+    quorum: &'a Quorum,
     nodes: usize,
-) -> Option<Vec<Option<Holder>>> {
-    let mut holders = Vec::new();
-    for lock in locks {
-        let holder = match decide(&lock.responses, nodes) {
-            Some(holder) => Some(Holder { waiters: lock.waiters, ..with_age(holder, quorum) }),
-            None if is_free(&lock.responses, nodes) => lock.leftover(),
-            None => return None,
-        };
-        holders.push(holder);
+    locks: Vec<LockReplies>,
+    /// Each node's outcome, for the error. A node counts as successful unless its read has failed.
+    outcomes: Vec<NodeOutcome>,
+}
+
+impl<'a> Listing<'a> {
+    fn new(quorum: &'a Quorum, nodes: usize, lock_count: usize) -> Self {
+        let outcomes = vec![NodeOutcome::Answered(Answer::Done); nodes];
+        let locks = vec![LockReplies::default(); lock_count];
+        Self { quorum, nodes, locks, outcomes }
     }
-    Some(holders)
+
+    /// Records the reply of node `index`: one entry for each lock, or a failure.
+    fn record(&mut self, index: usize, read: Result<Vec<Option<StoredLock>>, NodeFailure>) {
+        match read {
+            Ok(node_locks) => {
+                for (replies, stored) in self.locks.iter_mut().zip(node_locks) {
+                    replies.record(stored, self.quorum.has_raw_keys());
+                }
+            }
+            Err(failure) => {
+                if let Some(outcome) = self.outcomes.get_mut(index) {
+                    *outcome = NodeOutcome::Failed(failure);
+                }
+            }
+        }
+    }
+
+    /// Returns each lock's holder, or `None` while the replies leave any of them undetermined.
+    fn determine_holders(&self) -> Option<Vec<Option<Holder>>> {
+        let mut holders = Vec::new();
+        for lock in &self.locks {
+            let holder = match quorum_holder(&lock.responses, self.nodes) {
+                Some(holder) => {
+                    Some(Holder { waiters: lock.waiters, ..with_age(holder, self.quorum) })
+                }
+                None if is_free(&lock.responses, self.nodes) => lock.leftover(),
+                None => return None,
+            };
+            holders.push(holder);
+        }
+        Some(holders)
+    }
+
+    fn no_quorum_error(&self, started: Moment) -> AcquireError {
+        AcquireError::NoQuorum(self.quorum.failed_attempt(&self.outcomes, started))
+    }
 }
 
 /// Returns the holder of each lock in `keys`, or `None` for a free lock. Each entry of `keys` has the key
@@ -229,10 +267,7 @@ pub(crate) async fn holders(
     keys: &[[Key; 2]],
 ) -> Result<Vec<Option<Holder>>, AcquireError> {
     let started = quorum.clock.now();
-    let nodes = admins.len();
-    // The outcomes are only for the error. Each starts as a success, and a failed read overwrites it.
-    let mut outcomes = vec![NodeOutcome::Answered(Answer::Done); nodes];
-    let mut replies_by_lock = vec![Listed::default(); keys.len()];
+    let mut listing = Listing::new(quorum, admins.len(), keys.len());
     let mut reads = FuturesUnordered::new();
     for (index, node) in admins.iter().enumerate() {
         reads.push(node.read_locks(keys).map(move |read| (index, read)));
@@ -241,7 +276,7 @@ pub(crate) async fn holders(
     // Set when the replies first determine every holder.
     let mut leftover_deadline = None;
     loop {
-        let determined = determine_holders(quorum, &replies_by_lock, nodes);
+        let determined = listing.determine_holders();
         let next_reply = if determined.is_some() {
             let end = *leftover_deadline.get_or_insert_with(|| due_after(LEFTOVER_TIMEOUT));
             timeout_at(end, reads.next()).await.unwrap_or(None)
@@ -250,22 +285,9 @@ pub(crate) async fn holders(
         };
         let Some((index, read)) = next_reply else {
             // All nodes have replied, or the time for leftovers is up.
-            return determined
-                .ok_or_else(|| AcquireError::NoQuorum(quorum.failed_attempt(&outcomes, started)));
+            return determined.ok_or_else(|| listing.no_quorum_error(started));
         };
-
-        match read {
-            Ok(node_locks) => {
-                for (replies, stored) in replies_by_lock.iter_mut().zip(node_locks) {
-                    replies.record(stored, quorum.has_raw_keys());
-                }
-            }
-            Err(failure) => {
-                if let Some(outcome) = outcomes.get_mut(index) {
-                    *outcome = NodeOutcome::Failed(failure);
-                }
-            }
-        }
+        listing.record(index, read);
     }
 }
 
@@ -278,12 +300,12 @@ mod tests {
         let key = |lock_value: &str, left| Some((lock_value.to_owned(), Duration::from_secs(left)));
         let response =
             [key("1@pod-7", 9), key("1@pod-7", 7), key("2@b", 9), None, key("1@pod-7", 8)];
-        let holder = decide(&response, 5).unwrap();
+        let holder = quorum_holder(&response, 5).unwrap();
         assert_eq!((holder.identity(), holder.remaining()), ("pod-7", Duration::from_secs(7)));
-        assert_eq!(decide(&response[..4], 5), None);
-        assert_eq!(decide(&response[2..3], 1).unwrap().identity(), "b");
-        assert_eq!(decide(&[key("1", 1)], 1).unwrap().identity(), "", "protocol v1 value");
-        assert_eq!(decide(&[None, None], 3), None);
+        assert_eq!(quorum_holder(&response[..4], 5), None);
+        assert_eq!(quorum_holder(&response[2..3], 1).unwrap().identity(), "b");
+        assert_eq!(quorum_holder(&[key("1", 1)], 1).unwrap().identity(), "", "protocol v1 value");
+        assert_eq!(quorum_holder(&[None, None], 3), None);
     }
 
     #[test]

@@ -130,17 +130,28 @@ impl RedisBackend {
             needs_persistence,
         });
 
-        // With several nodes, a further task copies job records to those that restart.
+        // Restoring records requires another node to copy from, and a client that may write.
         if backend.admins.len() > 1 && !backend.quorum.registry.inspect_only() {
-            let locks = Arc::<Self>::downgrade(&backend);
-            let quorum = Arc::clone(&backend.quorum);
-            let restorer =
-                Restorer::new(locks, quorum, backend.admins.clone(), defaults, max_in_flight);
-            let task = spawner.spawn(restorer.run(NodeEvents::new(backend.nodes().into_iter())));
-            backend.restorer.get_or_init(|| task.abort_handle());
-            backend.tasks.lock().push(task);
+            backend.spawn_restorer(defaults, max_in_flight, environment);
         }
         backend
+    }
+
+    /// Spawns the task that copies job records to nodes that have restarted.
+    fn spawn_restorer(
+        self: &Arc<Self>,
+        defaults: LockParams,
+        max_in_flight: usize,
+        environment: &Environment,
+    ) {
+        let locks = Arc::<Self>::downgrade(self);
+        let quorum = Arc::clone(&self.quorum);
+        let restorer = Restorer::new(locks, quorum, self.admins.clone(), defaults, max_in_flight);
+        let events = NodeEvents::new(self.nodes().into_iter());
+
+        let task = environment.spawner.spawn(restorer.run(events));
+        self.restorer.get_or_init(|| task.abort_handle());
+        self.tasks.lock().push(task);
     }
 
     fn stop_restorer(&self) {

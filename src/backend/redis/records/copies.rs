@@ -76,28 +76,43 @@ impl Copies {
         }
 
         let Found { record, value, replies } = found;
-        // Copy the record to the nodes that lack it. The record of a job's first attempt is
-        // excluded, because a late copy of it could outlive the completion record.
+        // The record of a job's first attempt is not copied, because a late copy of it could outlive
+        // the completion record.
         if RecordKind::COPIED.contains(&self.kind) {
-            // A delayed copy must not recreate a record that a later holder has deleted, so it must
-            // arrive while this lease is valid. The node therefore checks that this owner has the lock
-            // key. That key can outlive the lease, so its TTL must also exceed a margin: the part of the
-            // full TTL that the lease no longer covers.
-            let margin_ms = millis(lease.params.ttl.saturating_sub(lease.remaining()));
-            let copy = Operation::CopyRecord {
-                key: self.key.clone(),
-                text: value,
-                ttl_ms: millis(record.remaining),
-                lock: lock.clone(),
-                owner: lease.owner(),
-                margin_ms,
-            };
-            // `Some(None)` is a node that has replied without a copy.
-            let lacks_record = |index: usize| replies.get(index) == Some(&Some(None));
-            // The drivers send this before the lock's release, so there is no need to wait.
-            drop(self.send(&copy, lacks_record));
+            self.copy_where_missing(&record, value, &replies, lease, lock);
         }
         Ok(Some(record))
+    }
+
+    /// Copies the record, in the background, to the nodes that have replied without it.
+    ///
+    /// `value` is the stored form of `record`. `lease` and `lock` are the job's lock and its key.
+    fn copy_where_missing(
+        &self,
+        record: &Record,
+        value: String,
+        replies: &[Option<Stored>],
+        lease: &Lease,
+        lock: &Key,
+    ) {
+        // A delayed copy must not recreate a record that a later holder has deleted, so it must
+        // arrive while this lease is valid. The node therefore checks that this owner has the lock
+        // key. That key can outlive the lease, so its TTL must also exceed a margin: the part of the
+        // full TTL that the lease no longer covers.
+        let margin_ms = millis(lease.params.ttl.saturating_sub(lease.remaining()));
+        let copy = Operation::CopyRecord {
+            key: self.key.clone(),
+            text: value,
+            ttl_ms: millis(record.remaining),
+            lock: lock.clone(),
+            owner: lease.owner(),
+            margin_ms,
+        };
+
+        // `Some(None)` is a node that has replied without a copy.
+        let lacks_record = |index: usize| replies.get(index) == Some(&Some(None));
+        // The drivers send this before the lock's release, so there is no need to wait.
+        drop(self.send(&copy, lacks_record));
     }
 
     /// Overwrites the outdated copies of a state record (history, pause or trigger), which a node can have
@@ -171,25 +186,27 @@ impl Copies {
         let since_ms = registry.server_unix_ms().saturating_sub(millis(max_age));
         // Every node starts as timed out. Each pass reads the nodes whose entry is still a failure.
         let mut replies = vec![Err(NodeFailure::Timeout { after: MAX_WAIT }); drivers.len()];
-        let mut limit = self.timeout;
+        let mut read_timeout = self.timeout;
 
         loop {
-            self.read_unanswered(&mut replies, limit).await;
+            self.read_unanswered(&mut replies, read_timeout).await;
 
             let has_replied: Vec<bool> = replies.iter().map(Result::is_ok).collect();
-            let left = MAX_WAIT.saturating_sub(clock.now().since(started));
+            let time_left = MAX_WAIT.saturating_sub(clock.now().since(started));
             // One copy of a state record is not enough, because another node may have a newer one.
             let is_found = !self.kind.is_state() && replies.iter().flatten().any(Option::is_some);
-            // The last condition holds if the nodes that replied would have the record, if it exists.
-            if is_found
-                || left.is_zero()
-                || proves_absence(&has_replied, &registry.admissions(), since_ms)
-            {
+            if is_found || time_left.is_zero() {
+                return replies;
+            }
+
+            let replies_cover_max_age =
+                proves_absence(&has_replied, &registry.admissions(), since_ms);
+            if replies_cover_max_age {
                 return replies;
             }
 
             sleep(RETRY_DELAY).await;
-            limit = limit.saturating_mul(2).min(left);
+            read_timeout = read_timeout.saturating_mul(2).min(time_left);
         }
     }
 

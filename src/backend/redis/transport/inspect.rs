@@ -259,38 +259,50 @@ impl Commands {
         observed: Option<String>,
         marker: Marker,
     ) -> Result<bool, NodeFailure> {
-        let text = marker.to_string();
-        let floor = marker.floor.to_string();
-        let args = [observed.as_deref().unwrap_or_default(), &text, &floor];
-
-        // Use `EVAL`, which caches the script and writes the marker atomically. That cached script is
-        // the first evidence of the marker.
-        let source = Script::Mark.text_for(keys.prefix.as_str());
-        let script_and_keys = [&source, "2", keys.marker.as_str(), keys.max.as_str()];
-        let reply = match self.send("EVAL", &[&script_and_keys[..], &args].concat()).await {
-            // Holders cannot renew without a marker, so it must be written even if memory is full.
-            // The server only refuses a script's first write, so this variant starts by deleting an
-            // unused key. The refused `EVAL` has still cached its script as evidence.
-            Err(failure) if is_out_of_memory(&failure) => {
-                let unused = unused_key(&keys);
-                let script_keys = [&keys.marker, &keys.max, &unused];
-                self.eval_on(script::mark_when_full(), &script_keys, &args).await?
-            }
-            reply => reply?,
-        };
-
+        let reply = self.eval_mark_script(&keys, observed.as_deref(), &marker).await?;
         let reply = reply.into_string().ok_or_else(mismatched_reply)?;
+
         // The script echoes the marker's ID. A reply without it belongs to another request.
         let response = Response::read(&reply).filter(|response| response.to == marker.id);
         match response.map(|response| response.code) {
             Some(script::DONE) => {
-                // The server can evict a script that `EVAL` has cached, so load the usage script too.
+                // The script that wrote the marker is now cached, but the server can evict it. Load
+                // the usage script as lasting evidence.
                 self.record_use(&keys).await?;
                 Ok(true)
             }
             // The stored marker differs from `observed`.
             Some(script::MISSING) => Ok(false),
             _ => Err(mismatched_reply()),
+        }
+    }
+
+    /// Runs the script that replaces the `observed` marker with `marker`, and returns its raw reply.
+    async fn eval_mark_script(
+        &self,
+        keys: &FleetKeys,
+        observed: Option<&str>,
+        marker: &Marker,
+    ) -> Result<Value, NodeFailure> {
+        let text = marker.to_string();
+        let floor = marker.floor.to_string();
+        let args = [observed.unwrap_or_default(), &text, &floor];
+
+        // Use `EVAL`, which caches the script and writes the marker atomically. That cached script is
+        // the first evidence of the marker.
+        let source = Script::Mark.text_for(keys.prefix.as_str());
+        let script_and_keys = [&source, "2", keys.marker.as_str(), keys.max.as_str()];
+        let eval_args = [&script_and_keys[..], &args].concat();
+        match self.send("EVAL", &eval_args).await {
+            // Holders cannot renew without a marker, so it must be written even if memory is full.
+            // The server only refuses a script's first write, so this variant starts by deleting an
+            // unused key. The refused `EVAL` has still cached its script as evidence.
+            Err(failure) if is_out_of_memory(&failure) => {
+                let unused = unused_key(keys);
+                let script_keys = [&keys.marker, &keys.max, &unused];
+                self.eval_on(script::mark_when_full(), &script_keys, &args).await
+            }
+            reply => reply,
         }
     }
 }

@@ -238,7 +238,7 @@ impl RedisNode {
             client,
             task,
             digests,
-            numbers: AtomicU64::new(u64::try_from(batch_bits >> 64).unwrap_or(0)),
+            next_batch_number: AtomicU64::new(u64::try_from(batch_bits >> 64).unwrap_or(0)),
             channel: format!("{:016x}", channel_bits >> 64),
             subscription,
             forbidden: Arc::clone(&self.forbidden),

@@ -147,21 +147,22 @@ impl Restorer {
             attempts = attempts.saturating_add(1);
             sleep(RETRY.random_delay(attempts, &self.quorum.random)).await;
 
-            // If the instances have changed during the delay, skip this attempt and plan again.
-            let is_plan_current = instances(&self.quorum) == nodes;
-            if is_plan_current {
-                let restored = self.restore(&nodes).await;
-                if restored.is_ok() {
-                    restored_nodes = nodes;
-                    continue;
-                }
-            }
-
-            // The backoff starts over if the nodes have changed during the delay or the failed attempt.
-            if instances(&self.quorum) != nodes {
+            let restored = self.restore_unless_changed(&nodes).await;
+            if restored.is_ok() {
+                restored_nodes = nodes;
+            } else if instances(&self.quorum) != nodes {
+                // The next attempt is for different instances, so its backoff starts over.
                 attempts = 0;
             }
         }
+    }
+
+    /// Copies the records among `nodes`. Fails without copying if they are no longer the voting instances.
+    async fn restore_unless_changed(&self, nodes: &[Instance]) -> Result<(), MustRetry> {
+        if instances(&self.quorum) != nodes {
+            return Err(MustRetry);
+        }
+        self.restore(nodes).await
     }
 
     /// Acquires the copying lock and runs the unfinished scans (steps 2 to 5).

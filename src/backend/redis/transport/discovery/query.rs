@@ -114,16 +114,12 @@ async fn query_sentinel(
     service: &str,
     cached: &mut Option<Roster>,
 ) -> Result<Report, NodeFailure> {
-    let master = ["MASTER", service];
-    // The cached roster must expire, because a sentinel can move without changing the number of sentinels.
-    let roster = async {
-        match cached.take().filter(|roster| roster.read_at.elapsed() < REFRESH) {
-            Some(roster) => Ok(roster),
-            None => read_roster(client, service).await,
-        }
-    };
-    let (fields, mut roster): (Fields, Roster) =
-        futures::try_join!(read(client, "SENTINEL", &master), roster)?;
+    let master_args = ["MASTER", service];
+    let (fields, mut roster) = futures::try_join!(
+        read::<Fields>(client, "SENTINEL", &master_args),
+        take_or_read_roster(client, service, cached)
+    )?;
+
     let has_count_changed =
         fields.get("num-other-sentinels") != Some(&roster.others.len().to_string());
     if has_count_changed {
@@ -140,6 +136,19 @@ async fn query_sentinel(
     let peers = roster.others.clone();
     *cached = Some(roster);
     Ok(Report { peers, ..report })
+}
+
+/// Takes the roster out of `cached`, or reads it from the sentinel if it is missing or has expired.
+async fn take_or_read_roster(
+    client: &Client,
+    service: &str,
+    cached: &mut Option<Roster>,
+) -> Result<Roster, NodeFailure> {
+    // The roster must expire, because a sentinel can move without changing the number of sentinels.
+    match cached.take().filter(|roster| roster.read_at.elapsed() < REFRESH) {
+        Some(roster) => Ok(roster),
+        None => read_roster(client, service).await,
+    }
 }
 
 /// Reads a sentinel's view of the master during a failover. `SENTINEL MASTER` then still has the old

@@ -85,19 +85,10 @@ impl Report {
             None => listed.clone(),
         };
 
-        // The sentinel still reports the address of a master that it cannot reach, although another
-        // server may have taken that address. The report then names the `run_id` to expect there.
-        // A responsive master is exempt: after a restart, the sentinel takes up to 10 s to read its new ID.
-        let is_unresponsive = flags.contains("_down")
-            || flags.contains("disconnected")
-            || fields.get("last-ping-sent").is_some_and(|pending_ms| pending_ms != "0");
-        // The `runid` field belongs to the listed address, which is the old master during a failover.
-        let runid_describes_master = address == listed;
-        let expected_id = if is_unresponsive && runid_describes_master {
-            fields.get("runid").cloned()
-        } else {
-            None
-        };
+        // The client checks `expected_id` against the server at `address`. The sentinel only reports
+        // the ID for the listed address, which is the old master during a failover.
+        let expected_id =
+            if address == listed { run_id_if_unresponsive(fields, flags) } else { None };
 
         let epoch = fields.get("config-epoch")?.parse().ok()?;
         let others: usize = fields.get("num-other-sentinels")?.parse().ok()?;
@@ -126,25 +117,18 @@ impl Report {
             reply.lines().map(ClusterNode::parse).collect::<Option<_>>()?;
         let masters = nodes.iter().filter(|node| node.serves_slots());
         let sender = nodes.iter().find(|node| node.has_flag("myself"))?;
-        let owner = masters.clone().find(|node| node.serves(slot))?;
+        let slot_owner = masters.clone().find(|node| node.serves(slot))?;
 
         let shards = masters.clone().count();
         // The slot's owner may only confirm itself as master if there is no other shard.
-        let is_voter = sender.serves_slots() && (sender.id != owner.id || shards == 1);
+        let is_voter = sender.serves_slots() && (sender.id != slot_owner.id || shards == 1);
 
         let mut replicas = BTreeMap::new();
-        for replica in nodes.iter().filter(|node| node.master_id == owner.id) {
+        for replica in nodes.iter().filter(|node| node.master_id == slot_owner.id) {
             replicas.insert(replica.id.to_owned(), replica.address(queried, uses_tls)?);
         }
 
-        // A node with both an IP address and a host name can be reached at either. With TLS, the host
-        // name is preferred, because certificates rarely list IP addresses.
-        let mut fallbacks = BTreeMap::new();
-        for node in &nodes {
-            if let Some((preferred, fallback)) = node.distinct_addresses(queried, uses_tls) {
-                fallbacks.insert(preferred, fallback);
-            }
-        }
+        let fallbacks = fallback_addresses(&nodes, queried, uses_tls);
 
         // The peers to query are all masters and the owner's replicas.
         // Nodes with an unknown address are listed with port 0.
@@ -154,13 +138,13 @@ impl Report {
             .filter(|peer| peer.port != 0)
             .collect();
 
-        let node_id = Some(owner.id.to_owned());
+        let node_id = Some(slot_owner.id.to_owned());
         Some(Self {
             sender: sender.id.to_owned(),
             expected_id: node_id.clone(),
             master: Master {
-                address: owner.address(queried, uses_tls)?,
-                epoch: owner.epoch,
+                address: slot_owner.address(queried, uses_tls)?,
+                epoch: slot_owner.epoch,
                 node_id,
             },
             is_voter,
@@ -181,6 +165,35 @@ impl Report {
 /// further permission.
 pub(crate) fn own_node_id(reply: &str) -> Option<&str> {
     Some(reply.lines().filter_map(ClusterNode::parse).find(|node| node.has_flag("myself"))?.id)
+}
+
+/// Returns the master's last known `run_id` if the sentinel cannot reach it.
+///
+/// The sentinel still reports such a master's address, although another server may have taken it, so the
+/// client must check the ID there. A responsive master is exempt: after a restart, the sentinel takes up
+/// to 10 s to read its new ID.
+fn run_id_if_unresponsive(fields: &Fields, flags: &str) -> Option<String> {
+    let is_unresponsive = flags.contains("_down")
+        || flags.contains("disconnected")
+        || fields.get("last-ping-sent").is_some_and(|pending_ms| pending_ms != "0");
+    if is_unresponsive { fields.get("runid").cloned() } else { None }
+}
+
+/// Maps the preferred address of each node that has both an IP address and a host name to the other one.
+///
+/// With TLS, the host name is preferred, because certificates rarely list IP addresses.
+fn fallback_addresses(
+    nodes: &[ClusterNode<'_>],
+    queried: &Server,
+    uses_tls: bool,
+) -> BTreeMap<Server, Server> {
+    let mut fallbacks = BTreeMap::new();
+    for node in nodes {
+        if let Some((preferred, fallback)) = node.distinct_addresses(queried, uses_tls) {
+            fallbacks.insert(preferred, fallback);
+        }
+    }
+    fallbacks
 }
 
 /// One line of `CLUSTER NODES`.

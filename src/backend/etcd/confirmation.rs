@@ -22,7 +22,7 @@ use std::{
     time::Duration,
 };
 
-use etcd_client::{GetOptions, KeyValue, ResponseHeader, Txn, TxnOp};
+use etcd_client::{GetOptions, KeyValue, ResponseHeader, Txn, TxnOp, TxnResponse};
 use futures::{
     StreamExt,
     future::{BoxFuture, join, join_all},
@@ -81,7 +81,7 @@ pub(super) struct Reader {
 
 struct Read {
     key: String,
-    limit: Duration,
+    retry_for: Duration,
     reply: oneshot::Sender<Outcome<Observation>>,
 }
 
@@ -90,21 +90,21 @@ impl Reader {
         let (reads, mut receiver) = mpsc::unbounded_channel();
         let batches = stream::poll_fn(move |cx| receiver.poll_recv(cx)).ready_chunks(BATCH_SIZE);
         let shared = Arc::clone(&members);
-        let max_size = Arc::new(AtomicUsize::new(BATCH_SIZE));
+        let max_batch_size = Arc::new(AtomicUsize::new(BATCH_SIZE));
         members.dispatcher.submit(batches.for_each_concurrent(CONCURRENT_BATCHES, move |batch| {
             let members = Arc::clone(&shared);
-            let max_size = Arc::clone(&max_size);
-            async move { read_split(&members, &max_size, batch).await }
+            let max_batch_size = Arc::clone(&max_batch_size);
+            async move { read_split(&members, &max_batch_size, batch).await }
         }));
         Self { members, reads }
     }
 
-    /// Reads `key` with a request that is sent after this call.
-    pub(super) async fn read(&self, key: &str, limit: Duration) -> Outcome<Observation> {
+    /// Reads `key` with a request that is sent after this call, and retried for up to `retry_for`.
+    pub(super) async fn read(&self, key: &str, retry_for: Duration) -> Outcome<Observation> {
         let (reply, receiver) = oneshot::channel();
-        self.reads.send(Read { key: key.to_owned(), limit, reply }).ok();
-        // The batch may wait for others, or contain a read with a longer limit.
-        let after = limit.saturating_add(self.members.round());
+        self.reads.send(Read { key: key.to_owned(), retry_for, reply }).ok();
+        // The batch may wait for others, or contain a read with a longer `retry_for`.
+        let after = retry_for.saturating_add(self.members.round());
         match timeout(after, receiver).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_)) => Err(self.members.report(&NodeFailure::ShutDown)),
@@ -113,26 +113,27 @@ impl Reader {
     }
 }
 
-/// Halves a batch until it has at most `max_size` reads.
+/// Halves a batch until it has at most `max_batch_size` reads.
 fn read_split<'a>(
     members: &'a Arc<Members>,
-    max_size: &'a AtomicUsize,
+    max_batch_size: &'a AtomicUsize,
     mut batch: Vec<Read>,
 ) -> BoxFuture<'a, ()> {
     Box::pin(async move {
-        if batch.len() <= max_size.load(Ordering::Relaxed) {
-            return read_batch(members, max_size, batch).await;
+        if batch.len() <= max_batch_size.load(Ordering::Relaxed) {
+            return read_batch(members, max_batch_size, batch).await;
         }
         let rest = batch.split_off(batch.len() / 2);
-        join(read_split(members, max_size, batch), read_split(members, max_size, rest)).await;
+        join(read_split(members, max_batch_size, batch), read_split(members, max_batch_size, rest))
+            .await;
     })
 }
 
 /// Reads a batch in one transaction, and sends each caller the result for its key.
 ///
-/// If the server refuses the transaction as too large, lowers `max_size` and retries in halves.
-async fn read_batch(members: &Arc<Members>, max_size: &AtomicUsize, mut batch: Vec<Read>) {
-    let limit = batch.iter().map(|read| read.limit).max().unwrap_or_default();
+/// If the server refuses the transaction as too large, lowers `max_batch_size` and retries in halves.
+async fn read_batch(members: &Arc<Members>, max_batch_size: &AtomicUsize, mut batch: Vec<Read>) {
+    let retry_for = batch.iter().map(|read| read.retry_for).max().unwrap_or_default();
     let get = |read: &Read| TxnOp::get(&*read.key, Some(GetOptions::new().with_keys_only()));
     let txn = Txn::new().and_then(batch.iter().map(get).collect::<Vec<_>>());
 
@@ -140,17 +141,22 @@ async fn read_batch(members: &Arc<Members>, max_size: &AtomicUsize, mut batch: V
     let outcome = tokio::select! {
         biased;
         _ = join_all(batch.iter_mut().map(|read| read.reply.closed())) => return,
-        outcome = members.txn(Class::Renew, limit, txn) => outcome,
+        outcome = members.txn(Class::Renew, retry_for, txn) => outcome,
     };
     if batch.len() > 1 && outcome.as_ref().is_err_and(is_too_large) {
-        max_size.fetch_min(batch.len() / 2, Ordering::Relaxed);
-        return read_split(members, max_size, batch).await;
+        max_batch_size.fetch_min(batch.len() / 2, Ordering::Relaxed);
+        return read_split(members, max_batch_size, batch).await;
     }
 
+    reply_to_callers(batch, &outcome);
+}
+
+/// Sends each caller the observation of its key, or the failures of the whole transaction.
+fn reply_to_callers(batch: Vec<Read>, outcome: &Outcome<TxnResponse>) {
     let keys: Vec<_> = outcome.iter().flat_map(|response| found(&response.value)).collect();
     for Read { key, reply, .. } in batch {
         let stored = keys.iter().find(|stored| stored.key() == key.as_bytes());
-        let observed = match &outcome {
+        let observed = match outcome {
             Ok(response) => Ok(response.with(Observation {
                 raft_term: raft_term(response.value.header()),
                 create_revision: stored.map(KeyValue::create_revision),

@@ -230,25 +230,25 @@ impl Lease {
     /// The keep-alive alone also succeeds on a deposed leader, or after the key was deleted.
     ///
     /// Returns the time at which the confirmed keep-alive was sent, or `None` if the lease or its
-    /// key is gone. Retries for up to `limit`.
+    /// key is gone. Retries for up to `retry_for`.
     ///
     /// `class` selects the concurrency limit and the backoff of the keep-alive request.
     async fn keep_alive_as(
         &self,
         class: Class,
         ttl: Duration,
-        limit: Duration,
+        retry_for: Duration,
     ) -> Outcome<Option<Moment>> {
-        let end = due_after(limit);
+        let end = due_after(retry_for);
         // The reader in step 2 retries without backoff. Only a lock's holder may retry that fast,
         // so a waiter's read gets no retries.
         let is_waiter = class == Class::Wait;
         let no_retries = Duration::ZERO;
-        let read_limit = if is_waiter { no_retries } else { limit };
+        let retry_read_for = if is_waiter { no_retries } else { retry_for };
 
         loop {
             // 1. Restart the TTL.
-            let response = self.send_keep_alive(class, limit).await?;
+            let response = self.send_keep_alive(class, retry_for).await?;
             let node = &response.node;
             let Some((sent, reply)) = &response.value else {
                 tracing::debug!(%node, lock = self.queue(), "lease has expired or was revoked");
@@ -261,7 +261,7 @@ impl Lease {
                 Some((key, revision)) => (key, Some(*revision)),
                 None => (&self.pool.probe_key, None),
             };
-            let read = self.pool.reader.read(key, read_limit).await?;
+            let read = self.pool.reader.read(key, retry_read_for).await?;
 
             // 3. The keep-alive counts only if the key exists and both replies have the same term,
             // which shows that no new leader had taken over.
@@ -398,7 +398,7 @@ impl LeasePool {
 
     /// Creates the lease `id`, and returns that ID and the start of the lease's validity.
     ///
-    /// Failover may send several copies of the request, for up to `limit`. They all carry the same
+    /// Failover may send several copies of the request, for up to `retry_for`. They all carry the same
     /// ID, so they create one lease. A cancelled grant can leave a lease without keys, which expires
     /// by itself.
     async fn grant(
@@ -406,7 +406,7 @@ impl LeasePool {
         id: i64,
         ttl: Duration,
         class: Class,
-        limit: Duration,
+        retry_for: Duration,
     ) -> Result<(i64, Moment), NodeReports> {
         let seconds = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX);
         let clock = self.clock;
@@ -425,7 +425,7 @@ impl LeasePool {
                 Ok((valid_from, granted))
             }
         };
-        let (sent, granted) = self.members.call(class, limit, grant).await?.value;
+        let (sent, granted) = self.members.call(class, retry_for, grant).await?.value;
 
         // The caller counts the full `ttl` from the returned time. If the server granted less,
         // backdate that time, so that the validity does not outlast the lease.

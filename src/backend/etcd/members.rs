@@ -146,7 +146,7 @@ impl Members {
     }
 
     /// Sends the request that `call` makes, and returns the first reply or the members' failures.
-    /// Waits for capacity in `class`, then tries each member once, and again until `limit` has
+    /// Waits for capacity in `class`, then tries each member once, and again until `retry_for` has
     /// elapsed.
     ///
     /// The request runs on the client's runtime, so a caller that is blocked or no longer polled
@@ -154,7 +154,7 @@ impl Members {
     pub(super) async fn call<T, F>(
         self: &Arc<Self>,
         class: Class,
-        limit: Duration,
+        retry_for: Duration,
         call: impl Fn(Arc<Client>) -> F + Send + Sync + 'static,
     ) -> Outcome<T>
     where
@@ -162,8 +162,8 @@ impl Members {
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
         let members = Arc::clone(self);
-        let end = due_after(limit);
-        let queue_timeout = limit.max(RETRY_TIMEOUT);
+        let end = due_after(retry_for);
+        let queue_timeout = retry_for.max(RETRY_TIMEOUT);
         let (mut sender, receiver) = oneshot::channel::<Outcome<T>>();
 
         let request = async move {

@@ -1,6 +1,7 @@
 //! Sends one request in rounds, until a member replies or its time is up.
 //!
-//! 1. A round tries each member once. After the [hedge delay](Members::hedge_delay), it also tries the next one.
+//! 1. A round tries each member once. If a member has not replied within the [hedge delay](Members::hedge_delay),
+//!    the round also tries the next one.
 //! 2. Between rounds, the request waits for its turn in the client's [backoff](super::backoff).
 //! 3. The reply to any earlier copy is accepted throughout. Unless the request is a renewal, that lasts for at least
 //!    [`RETRY_TIMEOUT`] from the first copy.
@@ -59,7 +60,7 @@ enum Event<'a, T> {
 
 impl Members {
     /// Sends copies of `call` to one member after another, starting with the preferred one. Returns
-    /// the first reply, or the failures of the last round.
+    /// the first reply, whose member becomes the preferred one, or the failures of the last round.
     ///
     /// Rounds are repeated until `end`. `slot` is the request's share of the capacity of `class`.
     pub(super) async fn send<'a, T: Reply, F: Future<Output = Result<T, Error>>>(
@@ -69,8 +70,7 @@ impl Members {
         end: Instant,
         call: impl Fn(Arc<Client>) -> F,
     ) -> Outcome<T> {
-        // How long each copy may stay in flight.
-        let copy_limit = copy_timeout(class, end);
+        let timeout_per_copy = copy_timeout(class, end);
         let started = Instant::now();
         // Copies that are still in flight at `end` may be awaited until this time.
         let last_reply = end.max(due_after(RETRY_TIMEOUT));
@@ -80,7 +80,7 @@ impl Members {
         let mut failing_since = None;
         // The failures of the current round, and the copies in flight from all rounds.
         let mut failed = failures(Vec::new());
-        let mut pending = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
 
         // The rotation is endless, and each pass over the members is one round.
         let first = self.preferred.load(Ordering::Relaxed);
@@ -89,23 +89,20 @@ impl Members {
             // 1. Send a copy to this member.
             let sent = Instant::now();
             let hedge_delay = self.hedge_delay();
-            let reply = timeout(copy_limit, member.call(&call));
+            let reply = timeout(timeout_per_copy, member.call(&call));
             // Counts the copy in the member's status while it is in flight, without a limit.
             let permit = Permit::take(&member.in_flight, class.reported_as(), usize::MAX);
-            pending.push(async move {
+            in_flight.push(async move {
                 let _permit = permit;
-                let result = reply.await.unwrap_or(Err(NodeFailure::Timeout { after: copy_limit }));
+                let result =
+                    reply.await.unwrap_or(Err(NodeFailure::Timeout { after: timeout_per_copy }));
                 Finished { copy_number, index, member, result }
             });
 
             // 2. Wait up to the hedge delay for its result, or for a reply to an earlier copy. A
-            // slower copy counts as timed out, but stays in `pending` and can still succeed.
-            let next_result = conclusive(&mut pending, Some(copy_number));
-            let outcome = match timeout(hedge_delay, next_result).await {
-                // A reply becomes the response, and makes its member the preferred one.
-                Ok(Some(finished)) => self.respond(finished, copy_number),
-                Ok(None) | Err(_) => Err((&**member, NodeFailure::Timeout { after: hedge_delay })),
-            };
+            // slower copy counts as timed out, but stays in flight and can still succeed.
+            let outcome =
+                self.wait_for_copy(&mut in_flight, member, copy_number, hedge_delay).await;
             let (failed_member, failure) = match outcome {
                 Ok(response) => return Ok(response),
                 Err(member_and_failure) => member_and_failure,
@@ -131,14 +128,15 @@ impl Members {
             }
             let since = failing_since.get_or_insert(sent);
             let pause = self.pause(class, next_round, end, since);
-            match self.between_rounds(class, &mut slot, &mut pending, end, last_reply, pause).await
-            {
+            let next =
+                self.between_rounds(class, &mut slot, &mut in_flight, end, last_reply, pause);
+            match next.await {
                 Next::Round => failed.reports.clear(),
                 // A pending copy has succeeded, or has met a final failure.
                 Next::Late(finished) => {
-                    return self.respond(finished, copy_number).map_err(|(member, failure)| {
-                        NodeReports::new(vec![member.report(failure)])
-                    });
+                    return self.accept_reply(finished, copy_number).map_err(
+                        |(member, failure)| NodeReports::new(vec![member.report(failure)]),
+                    );
                 }
                 Next::End => break,
             }
@@ -147,6 +145,21 @@ impl Members {
 
         // In each timeout, report how long the whole request waited instead of the hedge delay.
         Err(with_total_wait(failed, started.elapsed()))
+    }
+
+    /// Waits for the result of the latest copy, which was sent to `member`. An earlier copy ends
+    /// the wait too, with a reply or a final failure. After `hedge_delay`, returns a timeout.
+    async fn wait_for_copy<'a, T>(
+        &self,
+        in_flight: &mut (impl Stream<Item = Finished<'a, T>> + Unpin),
+        member: &'a Member,
+        latest_copy: usize,
+        hedge_delay: Duration,
+    ) -> Result<Response<T>, (&'a Member, NodeFailure)> {
+        match timeout(hedge_delay, conclusive(in_flight, Some(latest_copy))).await {
+            Ok(Some(finished)) => self.accept_reply(finished, latest_copy),
+            Ok(None) | Err(_) => Err((member, NodeFailure::Timeout { after: hedge_delay })),
+        }
     }
 
     /// Logs a failed copy, and has the member probed or reconnected if the failure calls for it.
@@ -175,7 +188,7 @@ impl Members {
     /// Turns a successful copy into the response, and prefers its member from now on.
     ///
     /// `latest_copy` is the number of the copy that was sent last.
-    fn respond<'a, T>(
+    fn accept_reply<'a, T>(
         &self,
         Finished { copy_number, index, member, result }: Finished<'a, T>,
         latest_copy: usize,
@@ -209,7 +222,7 @@ impl Members {
     }
 
     /// Waits after a failed round, and returns what follows: another round, the late result of a
-    /// `pending` copy, or the end of the request.
+    /// copy in flight, or the end of the request.
     ///
     /// `pause` returns `true` when the next round may start, or `false` if `end` comes first. In
     /// that case, a request other than a renewal still waits for its pending copies until
@@ -218,7 +231,7 @@ impl Members {
         &'a self,
         class: Class,
         slot: &mut Option<SemaphorePermit<'a>>,
-        pending: &mut (impl Stream<Item = Finished<'m, T>> + Unpin),
+        in_flight: &mut (impl Stream<Item = Finished<'m, T>> + Unpin),
         end: Instant,
         last_reply: Instant,
         pause: impl Future<Output = bool>,
@@ -226,7 +239,7 @@ impl Members {
         let mut pause = pin!(pause);
         let event = tokio::select! {
             biased;
-            late = late_result(pending) => late.map_or(Event::NothingInFlight, Event::Late),
+            late = late_result(in_flight) => late.map_or(Event::NothingInFlight, Event::Late),
             may_repeat = &mut pause => if may_repeat { Event::PauseEnded } else { Event::TimeIsUp },
         };
 
@@ -252,7 +265,7 @@ impl Members {
             }
             Event::PauseEnded => Next::Round,
             Event::TimeIsUp if class.is_renewal() => Next::End,
-            Event::TimeIsUp => match timeout_at(last_reply, late_result(pending)).await {
+            Event::TimeIsUp => match timeout_at(last_reply, late_result(in_flight)).await {
                 Ok(Some(finished)) => Next::Late(finished),
                 Ok(None) | Err(_) => Next::End,
             },
@@ -272,11 +285,11 @@ fn copy_timeout(class: Class, end: Instant) -> Duration {
 /// Waits for a reply, a final failure or the failure of the `current` copy. Returns `None` once
 /// nothing is in flight.
 async fn conclusive<'a, T>(
-    pending: &mut (impl Stream<Item = Finished<'a, T>> + Unpin),
+    in_flight: &mut (impl Stream<Item = Finished<'a, T>> + Unpin),
     current: Option<usize>,
 ) -> Option<Finished<'a, T>> {
     loop {
-        let finished = pending.next().await?;
+        let finished = in_flight.next().await?;
         match &finished.result {
             // The failure of an earlier copy was already reported as a timeout.
             Err(failure) if Some(finished.copy_number) != current && !is_final(failure) => {}
@@ -287,10 +300,10 @@ async fn conclusive<'a, T>(
 
 /// Waits between rounds for a reply or a final failure. Returns `None` once nothing is in flight.
 fn late_result<'a, T>(
-    pending: &mut (impl Stream<Item = Finished<'a, T>> + Unpin),
+    in_flight: &mut (impl Stream<Item = Finished<'a, T>> + Unpin),
 ) -> impl Future<Output = Option<Finished<'a, T>>> {
     let current_copy = None;
-    conclusive(pending, current_copy)
+    conclusive(in_flight, current_copy)
 }
 
 /// Replaces the hedge delay in each timeout with the time that the request has waited, in tenths of a second.

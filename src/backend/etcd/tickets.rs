@@ -178,9 +178,9 @@ impl Session {
         let no_retries = Duration::ZERO;
         let claim = self.new_claim(&ticket.name, owner, params, no_retries).await?;
         let key = claim.key.clone();
-        let lease = claim.lease.id;
+        let new_lease_id = claim.lease.id;
         let Resumption { take: swap_txn, undo } = self.resumption(ticket, &claim);
-        self.undos.lock().insert(lease, undo);
+        self.undos.lock().insert(new_lease_id, undo);
         // The lease must outlast the undo, even if its validity ends first.
         claim.lease.defer_revocation(true);
         // Any early return drops this guard, which then runs the registered undo.
@@ -208,14 +208,14 @@ impl Session {
         } else {
             if !response.is_repeated {
                 // The only copy of the swap was refused, so there is nothing to undo.
-                self.undos.lock().remove(&lease);
+                self.undos.lock().remove(&new_lease_id);
             }
             return Err(self.refuse_ticket(ticket, reply, first.as_ref(), &response, params.ttl));
         };
 
         // 4. If validity remains, cancel the undo, hold the lock and revoke the ticket's lease.
         let mut claim = undo_guard.disarm_if_valid().ok_or_else(expired)?;
-        self.undos.lock().remove(&lease);
+        self.undos.lock().remove(&new_lease_id);
         claim.lease.defer_revocation(false);
         claim.revision = revision;
         claim.reports = response.report(Answer::Done);

@@ -40,7 +40,7 @@ use crate::{
 const LOG_LOCAL_WAIT_AFTER: Duration = Duration::from_millis(100);
 
 /// A claim that wrote the lock without a timely reply, and then gave way to other waiters.
-struct GivenUp {
+struct UnconfirmedClaim {
     owner: OwnerId,
     error: AcquireError,
 }
@@ -111,6 +111,9 @@ impl Session {
     /// - The lock is refused. If the caller may queue, `pacing` waits for the lock to change.
     /// - The store fails, or its grant arrives with no validity left. The call backs off and
     ///   retries, unless the error is final.
+    ///
+    /// A claim is *unconfirmed* if its writes take the lock but get no timely reply. Each retry
+    /// would block other clients for longer, so the call gives up that claim and begins a new one.
     async fn attempt_until(
         &self,
         deadline: Moment,
@@ -122,18 +125,15 @@ impl Session {
     ) -> Result<Lease, AcquireError> {
         let node = self.calls.node();
         let clock = self.calls.clock;
-        // The current series of failed attempts. The backoff grows with its duration.
-        let mut streak = Streak::default();
-        // A claim is given up if its writes take the lock but get no timely reply. This keeps the
-        // owner ID and the error of the latest such claim.
-        let mut given_up = None;
+        let mut failure_streak = Streak::default();
+        let mut last_unconfirmed = None;
         loop {
             *attempts = attempts.saturating_add(1);
-            let has_given_up = given_up.is_some();
-            let left = deadline.since(clock.now());
-            let attempt = self.attempt(&claim, params, &pacing, has_given_up, left).await;
+            let has_given_up = last_unconfirmed.is_some();
+            let time_left = deadline.since(clock.now());
+            let attempt = self.attempt(&claim, params, &pacing, has_given_up, time_left).await;
 
-            let error = match attempt {
+            let store_error = match attempt {
                 Ok(Attempt::Granted(Written { version: token, sent })) => {
                     // Report the success to the backoff that all of this client's calls share.
                     self.calls.retries.record(Evidence::Granted);
@@ -154,18 +154,19 @@ impl Session {
 
                     // The error is `Contended`, unless this call has given up a claim and no other
                     // owner holds the lock. The error of that claim is then the real cause.
-                    let error = self.refusal_error(refusal, given_up.as_ref());
-                    let left = deadline.since(clock.now());
-                    if left.is_zero() {
+                    let error = self.refusal_error(refusal, last_unconfirmed.as_ref());
+                    let time_left = deadline.since(clock.now());
+                    if time_left.is_zero() {
                         return Err(error);
                     }
 
                     // The store has replied, so the series of failures is over.
-                    streak = Streak::default();
-                    pacing.wait(self, name, &claim, refusal, left).await;
+                    failure_streak = Streak::default();
+                    pacing.wait(self, name, &claim, refusal, time_left).await;
                     continue;
                 }
-                // The store has not failed, so the caller waits for headroom instead of backing off.
+                // The client lacks headroom. The store has not failed, so the caller waits for
+                // headroom instead of backing off.
                 Err(cause @ NodeFailure::RenewalLoad { .. }) => {
                     return Err(self.calls.unavailable(cause));
                 }
@@ -175,25 +176,26 @@ impl Session {
             // The store failed or was too slow, so the next attempt follows a pause. Record that
             // the claim may hold the lock, so that it is not mistaken for another holder.
             claim.0.record_failure();
-            let left = deadline.since(clock.now());
-            if left.is_zero() || !error.is_retryable() {
-                return Err(error);
+            let time_left = deadline.since(clock.now());
+            if time_left.is_zero() || !store_error.is_retryable() {
+                return Err(store_error);
             }
 
             if takes_lock_unconfirmed(&claim).await {
-                // The claim's writes take the lock, but get no timely reply. Each retry would block
-                // other clients for longer, so replace the claim. Dropping it releases the lock.
                 tracing::debug!(%node, lock = name, "releasing a lock that was never confirmed");
-                given_up = Some(GivenUp { owner: claim.0.owner, error: error.clone() });
+                last_unconfirmed =
+                    Some(UnconfirmedClaim { owner: claim.0.owner, error: store_error.clone() });
+                // Dropping the old claim releases the lock.
                 claim = self.new_claim(name, params.ttl);
             }
 
-            let may_retry = self.calls.retries.wait(RetryKind::Attempt, &mut streak, left).await;
+            let may_retry =
+                self.calls.retries.wait(RetryKind::Attempt, &mut failure_streak, time_left).await;
             if !may_retry {
                 tracing::debug!(%node, lock = name, "wait timed out during a retry pause");
-                return Err(error);
+                return Err(store_error);
             }
-            tracing::debug!(%node, lock = name, paused = ?streak.paused, "retrying after a pause");
+            tracing::debug!(%node, lock = name, paused = ?failure_streak.paused, "retrying after a pause");
         }
     }
 
@@ -237,15 +239,15 @@ impl Session {
     /// Makes one attempt to take the lock or join its queue. Fails early while the client's
     /// renewals are backlogged.
     ///
-    /// `left` is the rest of the caller's wait. `has_given_up` means that this acquisition has
-    /// already released a lock that it could not confirm.
+    /// `time_left` is the rest of the caller's wait. `has_given_up` means that this acquisition
+    /// has already released a lock that it could not confirm.
     async fn attempt(
         &self,
         claim: &ClaimGuard,
         params: &LockParams,
         pacing: &Pacing,
         has_given_up: bool,
-        left: Duration,
+        time_left: Duration,
     ) -> Result<Attempt, NodeFailure> {
         self.check_prepared().await?;
         if self.is_backlogged.load(Ordering::Relaxed) {
@@ -254,14 +256,14 @@ impl Session {
             return Err(self.calls.congested(CALL_TIMEOUT));
         }
 
-        let limit = call_timeout(params);
+        let reply_timeout = call_timeout(params);
         let tracked = Arc::clone(&claim.0);
         let has_failed_put = self.calls.retries.has_failed_put();
         let request = Request {
-            store: self.calls.timed(limit),
+            store: self.calls.timed(reply_timeout),
             identity: self.identity.clone(),
             ttl: params.ttl,
-            waits: params.may_queue && !left.is_zero(),
+            waits: params.may_queue && !time_left.is_zero(),
             // Set if this waiter's writes to the queue or the lock keep conflicting.
             is_starved: pacing.is_starved(self.calls.clock.now()),
             has_given_up,
@@ -279,7 +281,7 @@ impl Session {
             headroom.check(&params)?;
             request.attempt(&mut *tracked.lock().await?).await
         };
-        let max_wait_for_slot = left.max(limit);
+        let max_wait_for_slot = time_left.max(reply_timeout);
         self.calls.run(Class::Acquire, max_wait_for_slot, attempt).await
     }
 
@@ -298,8 +300,12 @@ impl Session {
         AcquireError::ValidityUsedUp { ttl, elapsed, drift: params.drift.over(ttl), attempt }
     }
 
-    fn refusal_error(&self, refusal: Refusal, given_up: Option<&GivenUp>) -> AcquireError {
-        if let Some(GivenUp { owner, error }) = given_up {
+    fn refusal_error(
+        &self,
+        refusal: Refusal,
+        last_unconfirmed: Option<&UnconfirmedClaim>,
+    ) -> AcquireError {
+        if let Some(UnconfirmedClaim { owner, error }) = last_unconfirmed {
             // The waiter's own entry is no contention.
             if refusal.owner.is_none_or(|other| other == *owner) {
                 return error.clone();

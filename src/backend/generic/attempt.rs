@@ -84,9 +84,8 @@ impl Request {
     /// Takes the lock if it is neither held nor reserved for an earlier waiter. Otherwise, returns
     /// a refusal, and adds a waiting claim to the queue.
     ///
-    /// Starts over if the write to the lock conflicts, up to `TRIES` times.
+    /// Starts over if the write to the lock conflicts, for up to `TRIES` tries in total.
     pub(super) async fn attempt(mut self, claim: &mut Claim) -> Result<Attempt, NodeFailure> {
-        let store = &self.store;
         let id = queue::id_of(claim.owner);
         let mut tries = 0_usize;
         loop {
@@ -95,18 +94,11 @@ impl Request {
             // 1. Read the lock and its queue. The first try may instead guess that the lock has no
             // entry. A wrong guess is safe, because the write then conflicts.
             let skips_read = tries == 1 && self.expects_new_name(claim);
-            let lock = if skips_read { None } else { store.get(&claim.key).await? };
-            let now = store.calls.clock.now();
+            let lock = if skips_read { None } else { self.store.get(&claim.key).await? };
+            let now = self.store.calls.clock.now();
             // Track when this version was first seen, which gives a lower bound on its age.
             self.seen = lock.as_ref().map(|lock| Observation::after(self.seen, lock, now));
-            // A lock without an entry is neither held nor recently released, so it has no waiters.
-            // Its queue matters only if this claim has joined it.
-            let needs_queue = claim.is_queued || lock.is_some();
-            let queue = if needs_queue {
-                Queue::read(store, &claim.queue_key).await?
-            } else {
-                Queue::default()
-            };
+            let queue = self.read_queue(claim, lock.as_ref()).await?;
 
             // 2. Decide whose turn it is.
             let ahead = queue.ahead_of(&id).count();
@@ -135,41 +127,54 @@ impl Request {
                 return Ok(Attempt::Refused(Refusal { has_conflicted: !has_joined, ..refusal }));
             }
 
-            // 4. A write whose reply is lost would block the lock without granting it. If the
-            // client's latest write failed, `scratch_key` is set, and a waiter first tests on that
-            // key whether writes get replies.
-            if let Some(key) = self.scratch_key.take() {
-                if self.must_check_replies(claim) {
-                    check_replies(store, &key).await?;
+            // 4. Otherwise, take the lock.
+            if let Some(written) = self.write_lock(claim, lock.as_ref()).await? {
+                if let Some(replaced) = &lock {
+                    self.log_takeover(claim, replaced, ahead);
                 }
+                self.try_leave_queue(claim, &queue, &id, lock.as_ref()).await;
+                return Ok(Attempt::Granted(written));
             }
 
-            // 5. Write the lock at the version that was read.
-            let expected = lock.as_ref().map(|lock| lock.version);
-            let taken = claim.take(store, expected, &self.identity, self.ttl).await;
-            // If this write created the entry, the client's next acquisition may skip its read.
-            let is_new_name = lock.is_none() && matches!(taken, Ok(Some(_)));
-            self.was_new_name.store(is_new_name, Ordering::Relaxed);
-            let written = match taken? {
-                Some(written) => written,
-                // The write conflicted.
-                None if tries < TRIES => continue,
-                None => return Ok(Attempt::Refused(Refusal { has_conflicted: true, ..refusal })),
-            };
-
-            if let Some(replaced) = &lock {
-                self.log_takeover(claim, replaced, ahead);
+            // The write conflicted. Start over, unless this was the last try.
+            if tries >= TRIES {
+                return Ok(Attempt::Refused(Refusal { has_conflicted: true, ..refusal }));
             }
-
-            // 6. Leave the queue. Renewal has not started, so this may take only a tenth of the
-            // TTL. If it does not succeed, the claim leaves the queue when it is released.
-            let removal = self.leave(claim, &queue, &id, lock.as_ref());
-            let has_left = timeout(self.ttl.div_f64(10.0), removal).await == Ok(Ok(()));
-            if has_left {
-                claim.is_queued = false;
-            }
-            return Ok(Attempt::Granted(written));
         }
+    }
+
+    /// Reads the lock's queue, or returns an empty one if the queue cannot affect the claim.
+    async fn read_queue(&self, claim: &Claim, lock: Option<&Stored>) -> Result<Queue, NodeFailure> {
+        // A lock without an entry is neither held nor recently released, so it has no waiters.
+        // Its queue matters only if this claim has joined it.
+        if claim.is_queued || lock.is_some() {
+            Queue::read(&self.store, &claim.queue_key).await
+        } else {
+            Ok(Queue::default())
+        }
+    }
+
+    /// Takes the lock, provided that its entry is still `lock`. Returns `None` on a conflict.
+    async fn write_lock(
+        &mut self,
+        claim: &mut Claim,
+        lock: Option<&Stored>,
+    ) -> Result<Option<Written>, NodeFailure> {
+        // A write whose reply is lost would block the lock without granting it. If the client's
+        // latest write failed, a waiter first tests on a scratch key whether writes get replies.
+        if let Some(key) = self.scratch_key.take() {
+            if self.must_check_replies(claim) {
+                check_replies(&self.store, &key).await?;
+            }
+        }
+
+        let expected = lock.map(|lock| lock.version);
+        let taken = claim.take(&self.store, expected, &self.identity, self.ttl).await;
+
+        // If this write created the entry, the client's next acquisition may skip its read.
+        let is_new_name = lock.is_none() && matches!(taken, Ok(Some(_)));
+        self.was_new_name.store(is_new_name, Ordering::Relaxed);
+        taken
     }
 
     /// Guesses that the lock has no entry, because the client's previous acquisition found none. A
@@ -202,6 +207,22 @@ impl Request {
         claim.is_queued = true;
         claim.has_request |= self.is_starved;
         queue.join(&self.store, &claim.queue_key, id, self.is_starved).await
+    }
+
+    /// Tries to remove a granted claim from the queue. Renewal has not started, so this may take
+    /// only a tenth of the TTL. If it fails, the claim leaves the queue when it is released.
+    async fn try_leave_queue(
+        &self,
+        claim: &mut Claim,
+        queue: &Queue,
+        id: &str,
+        replaced: Option<&Stored>,
+    ) {
+        let removal = self.leave(claim, queue, id, replaced);
+        let has_left = timeout(self.ttl.div_f64(10.0), removal).await == Ok(Ok(()));
+        if has_left {
+            claim.is_queued = false;
+        }
     }
 
     /// Removes a granted claim from the queue. If it has `replaced` an entry, the earlier waiters

@@ -153,27 +153,27 @@ impl Calls {
         Timed { calls: Arc::clone(self), limit }
     }
 
-    /// Runs an operation once its class has a free slot, for which it waits up to `queue_limit`.
+    /// Runs an operation once its class has a free slot, for which it waits up to `max_wait_for_slot`.
     ///
     /// Dropping the future cancels the operation only if it has not started.
     pub(super) async fn run<T: Send + 'static>(
         self: &Arc<Self>,
         class: Class,
-        queue_limit: Duration,
+        max_wait_for_slot: Duration,
         operation: impl Future<Output = Result<T, NodeFailure>> + Send + 'static,
     ) -> Result<T, NodeFailure> {
-        self.run_with_slot_limit(class, queue_limit, None, operation).await
+        self.run_with_slot_limit(class, max_wait_for_slot, None, operation).await
     }
 
-    /// Runs an operation once its class has a free slot, for which it waits up to `queue_limit`.
+    /// Runs an operation once its class has a free slot, for which it waits up to `max_wait_for_slot`.
     ///
-    /// The operation keeps its slot for at most `slot_limit`, so that queued operations can start.
+    /// The operation keeps its slot for at most `max_time_in_slot`, so that queued operations can start.
     /// With a store in this process, it runs inline and needs no slot.
     pub(super) async fn run_with_slot_limit<T: Send + 'static>(
         self: &Arc<Self>,
         class: Class,
-        queue_limit: Duration,
-        slot_limit: Option<Duration>,
+        max_wait_for_slot: Duration,
+        max_time_in_slot: Option<Duration>,
         operation: impl Future<Output = Result<T, NodeFailure>> + Send + 'static,
     ) -> Result<T, NodeFailure> {
         if self.is_in_process() {
@@ -189,17 +189,17 @@ impl Calls {
                 biased;
                 // The caller was cancelled before the operation started.
                 () = sender.closed() => return,
-                slot = timeout(queue_limit, this.slot(class)) => slot,
+                slot = timeout(max_wait_for_slot, this.slot(class)) => slot,
             };
 
             let operation = pin!(operation);
             let result = match slot {
-                Ok(slot) => match slot_limit {
+                Ok(slot) => match max_time_in_slot {
                     Some(limit) => this.run_in_slot(slot, limit, operation).await,
                     // The slot is held until the operation ends.
                     None => operation.await,
                 },
-                Err(_elapsed) => Err(this.congested(queue_limit)),
+                Err(_elapsed) => Err(this.congested(max_wait_for_slot)),
             };
 
             if result.is_ok() {

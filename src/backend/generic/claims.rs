@@ -184,7 +184,7 @@ impl Tracked {
     }
 
     /// Ends the claim without a release. Returns `false` if it had already ended.
-    pub(super) fn settle(&self) -> bool {
+    pub(super) fn mark_ended(&self) -> bool {
         !self.has_ended.swap(true, Ordering::SeqCst)
     }
 
@@ -213,7 +213,7 @@ impl Tracked {
     /// Releases the claim in the background. Never blocks, and works outside a runtime.
     pub(super) fn abandon(self: &Arc<Self>) {
         // Only the call that ends the claim releases it.
-        let is_ended_by_this_call = self.settle();
+        let is_ended_by_this_call = self.mark_ended();
         if !is_ended_by_this_call {
             return;
         }
@@ -233,12 +233,12 @@ impl Tracked {
         }
 
         // Otherwise, a task releases the claim, with retries. This client's next acquisition of the
-        // lock waits for the first try, whose end drops `first` and thereby signals `finished`.
+        // lock waits for the first try, whose end drops `first_try` and thus signals `finished`.
         let finished = CancellationToken::new();
         claims.first_tries.lock().insert((self.key.clone(), self.owner), finished.clone());
-        let first = FirstTry { tracked: Arc::clone(self), _finished: finished.drop_guard() };
+        let first_try = FirstTry { tracked: Arc::clone(self), _finished: finished.drop_guard() };
         claims.pending_releases.fetch_add(1, Ordering::Relaxed);
-        let retries = Arc::clone(self).release_with_retries(first);
+        let retries = Arc::clone(self).release_with_retries(first_try);
         claims.calls.spawner.spawn(claims.releases.track_future(retries));
     }
 

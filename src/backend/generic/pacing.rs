@@ -25,7 +25,7 @@ const STARVED_AFTER: Duration = Duration::from_millis(500);
 pub(super) struct Pacing {
     latest: Option<Refusal>,
     /// When the waiter's position last changed.
-    moved: Moment,
+    at_position_since: Moment,
     /// When the waiter was last known to be queued, or began to wait.
     queued: Moment,
     was_notified: bool,
@@ -33,7 +33,7 @@ pub(super) struct Pacing {
 
 impl Pacing {
     pub(super) fn new(now: Moment) -> Self {
-        Self { latest: None, moved: now, queued: now, was_notified: false }
+        Self { latest: None, at_position_since: now, queued: now, was_notified: false }
     }
 
     /// The version of the lock that the latest attempt found.
@@ -70,11 +70,10 @@ impl Pacing {
         // A notification was spurious if the attempt after it found no change.
         let follows_notification = mem::take(&mut self.was_notified);
         let is_spurious = follows_notification && self.is_unchanged(&refusal);
-        // Also updates `self.moved`, the time at which the waiter's queue position last changed.
         self.record(refusal, now);
 
         // A waiter polls less often if it is far back in the queue or has not moved for a while.
-        let time_at_position = now.since(self.moved);
+        let time_at_position = now.since(self.at_position_since);
         let client_waiters = session.polling.len();
         let poll = turn::poll_interval(refusal.ahead, time_at_position, client_waiters);
 
@@ -89,27 +88,10 @@ impl Pacing {
             Turn::Ours => return sleep(poll.min(left)).await,
         };
 
-        // The queue is watched only while the lock is free but reserved for an earlier waiter,
-        // which may leave.
-        let queue_changed = async {
-            match refusal.turn {
-                Turn::Reserved(_) => {
-                    calls.changed(&session.keys.queue(name), refusal.queue).await;
-                }
-                Turn::Held(_) | Turn::Ours => pending().await,
-            }
-        };
-        let changed = async {
-            tokio::select! {
-                biased;
-                () = calls.changed(&claim.0.key, refusal.lock.map(|lock| lock.version)) => {}
-                () = queue_changed => {}
-            }
-        };
-
-        // With a store that sends notifications, `read_interval` replaces `poll` with a fixed interval.
-        let limit = read_interval(calls, poll).min(until_turn).min(left);
-        self.was_notified = timeout(limit, changed).await.is_ok();
+        let until_next_read = read_interval(calls, poll);
+        let max_wait = until_next_read.min(until_turn).min(left);
+        let changed = wait_for_change(session, name, claim, &refusal);
+        self.was_notified = timeout(max_wait, changed).await.is_ok();
     }
 
     /// Whether the latest refusal found the same versions of the lock and its queue.
@@ -121,11 +103,32 @@ impl Pacing {
     fn record(&mut self, refusal: Refusal, now: Moment) {
         let previous = self.latest.replace(refusal);
         if previous.is_none_or(|previous| previous.ahead != refusal.ahead) {
-            self.moved = now;
+            self.at_position_since = now;
         }
         if !refusal.has_conflicted {
             self.queued = now;
         }
+    }
+}
+
+/// Waits until the store signals a change to the lock or the queue that `refusal` found.
+async fn wait_for_change(session: &Session, name: &str, claim: &ClaimGuard, refusal: &Refusal) {
+    let calls = &session.calls;
+    // The queue is watched only while the lock is free but reserved for an earlier waiter,
+    // which may leave.
+    let queue_changed = async {
+        match refusal.turn {
+            Turn::Reserved(_) => {
+                calls.changed(&session.keys.queue(name), refusal.queue).await;
+            }
+            Turn::Held(_) | Turn::Ours => pending().await,
+        }
+    };
+
+    tokio::select! {
+        biased;
+        () = calls.changed(&claim.0.key, refusal.lock.map(|lock| lock.version)) => {}
+        () = queue_changed => {}
     }
 }
 

@@ -55,7 +55,7 @@ impl Session {
         let key = self.keys.of(record.kind(), name);
         let store = self.calls.timed(call_timeout(&lease.params));
         let lease = Arc::clone(lease);
-        let queue_limit = lease.remaining();
+        let max_wait_for_slot = lease.remaining();
 
         let write = async move {
             for _ in 0..TRIES {
@@ -75,7 +75,7 @@ impl Session {
             }
             Err(too_many_conflicts())
         };
-        self.calls.run(Class::Holder, queue_limit, write).await
+        self.calls.run(Class::Holder, max_wait_for_slot, write).await
     }
 
     /// Returns `None` if the record has already expired.

@@ -147,22 +147,13 @@ impl Session {
             tasks.push(spawner.spawn(sweep));
         }
 
-        // The scheduler sets this flag while renewals are late, and acquisition attempts then fail.
         let is_backlogged = Arc::<AtomicBool>::default();
-        let flag = Arc::clone(&is_backlogged);
-        let max_backlog = calls.profile.concurrency.saturating_mul(MAX_BACKLOG);
-        let pause_grants = move |backlog| flag.store(backlog > max_backlog, Ordering::Relaxed);
-
-        // The scheduler starts several renewals per slot, which queue ahead of acquisitions.
-        // `headroom` delays new locks while renewals use most of the slots' capacity.
-        let renewal_slots = calls.profile.renewal_concurrency();
-        let max_renewals = renewal_slots.saturating_mul(QUEUED_RENEWALS);
-        let headroom = Headroom::new(calls.clock, renewal_slots);
+        let renewals = start_renewals(&calls, Arc::clone(&is_backlogged));
 
         // How many of this client's tasks wait for one lock in the store. The others queue locally.
         let local_waiters = if calls.is_in_process() { queue::MAX_QUEUED } else { LOCAL_WAITERS };
         Self {
-            renewals: Renewals::start(spawner, max_renewals, headroom, pause_grants),
+            renewals,
             calls,
             claims,
             is_backlogged,
@@ -271,4 +262,19 @@ impl Session {
         }
         Drained { unanswered }
     }
+}
+
+/// Starts the renewal scheduler. It sets `is_backlogged` while too many renewals are late, and
+/// acquisition attempts then fail.
+fn start_renewals(calls: &Calls, is_backlogged: Arc<AtomicBool>) -> Renewals<Lease> {
+    let max_backlog = calls.profile.concurrency.saturating_mul(MAX_BACKLOG);
+    let pause_grants = move |backlog| is_backlogged.store(backlog > max_backlog, Ordering::Relaxed);
+
+    // The scheduler starts several renewals per slot, which queue ahead of acquisitions.
+    // `headroom` delays new locks while renewals use most of the slots' capacity.
+    let renewal_slots = calls.profile.renewal_concurrency();
+    let max_renewals = renewal_slots.saturating_mul(QUEUED_RENEWALS);
+    let headroom = Headroom::new(calls.clock, renewal_slots);
+
+    Renewals::start(&calls.spawner, max_renewals, headroom, pause_grants)
 }

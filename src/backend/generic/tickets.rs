@@ -25,6 +25,7 @@ use crate::{
         loss::Expiring,
         store::Stored,
     },
+    runtime::Moment,
     types::{
         AcquireError, Answer, DETACHED, DetachError, LockParams, NodeFailure, Origin, OwnerId,
         ResumeError, Ticket, TicketId, millis, ticket::fingerprint,
@@ -113,7 +114,7 @@ impl Session {
 
         // End the claim without a release. If it has already ended, a shutdown may be releasing the
         // detached lock.
-        let is_ended_by_this_call = lease.claim.0.settle();
+        let is_ended_by_this_call = lease.claim.0.mark_ended();
         if !is_ended_by_this_call {
             return Err(DetachError::Lost);
         }
@@ -141,20 +142,15 @@ impl Session {
 
         // Until the lock is granted, dropping the claim restores the detached lock.
         let clock = self.calls.clock;
-        // A holder's text can include a retry number. The restored detached lock has none.
-        let retry = 0;
-        let undo = Some(Undo {
-            holder: holder::format(DETACHED, ticket.id.owner(), retry),
-            expires: clock.now().plus(left),
-        });
+        let undo = Some(undo_for(ticket, clock.now().plus(left)));
         let claim = self.begin_claim(&ticket.name, owner, Release { ttl: params.ttl, undo });
         // Wait for this client's background releases of the lock. One of them may be restoring the
         // detached lock after an earlier attempt.
         self.claims.after_releases(&claim.0.key).await;
 
-        let limit = call_timeout(params);
+        let reply_timeout = call_timeout(params);
         let request = Request {
-            store: self.calls.timed(limit),
+            store: self.calls.timed(reply_timeout),
             id: ticket.id,
             generation,
             identity: self.identity.clone(),
@@ -163,7 +159,10 @@ impl Session {
         let tracked = Arc::clone(&claim.0);
         let attempt = async move { request.attempt(&mut *tracked.lock().await?).await };
 
-        match self.calls.run(Class::Acquire, limit, attempt).await.map_err(unavailable)? {
+        let max_wait_for_slot = reply_timeout;
+        let resumed = self.calls.run(Class::Acquire, max_wait_for_slot, attempt).await;
+
+        match resumed.map_err(unavailable)? {
             Resumed::Granted(Written { version: token, sent }) => {
                 let timer = LeaseTimer::new(clock, *params, sent);
                 if timer.remaining().is_zero() {
@@ -196,6 +195,13 @@ impl Session {
     }
 }
 
+/// Describes the detached lock that a failed attempt to resume `ticket` restores.
+fn undo_for(ticket: &Ticket, expires: Moment) -> Undo {
+    // A holder's text can include a retry number. The restored detached lock has none.
+    let retry = 0;
+    Undo { holder: holder::format(DETACHED, ticket.id.owner(), retry), expires }
+}
+
 impl Request {
     /// Whether the entry is the ticket's detached lock, or the lock of an attempt to resume it.
     fn belongs_to_ticket(&self, lock: &Stored) -> bool {
@@ -223,7 +229,7 @@ impl Request {
         let store = &self.store;
         // This attempt's latest write, by which the next pass recognizes its own entry. It is `None`
         // before the first write and after a conflict.
-        let mut taken = None;
+        let mut own_write = None;
         for _ in 0..TRIES {
             // Continue only if the entry is the detached lock, or the lock of an attempt to resume it.
             let lock = match store.get(&claim.key).await? {
@@ -231,10 +237,11 @@ impl Request {
                 Some(_) | None => return Ok(Resumed::Gone),
             };
 
-            match self.state(&lock, taken) {
+            match self.state(&lock, own_write) {
                 // The entry is still the detached lock.
                 TicketState::Unused => {
-                    taken = claim.take(store, Some(lock.version), &self.identity, self.ttl).await?;
+                    own_write =
+                        claim.take(store, Some(lock.version), &self.identity, self.ttl).await?;
                 }
                 TicketState::Ours(written) => return Ok(Resumed::Granted(written)),
                 // Another attempt with the same ticket holds the lock.

@@ -351,23 +351,7 @@ async fn rule_6_lost_locks_stay_blocked<S: Store>(cx: &Subject<S>) {
     let generation = read(&store, &key).await.epoch;
     cx.disrupt().await;
 
-    // Act as a second client, which retries until the store accepts it as the holder. An attempt
-    // returns the new version, or `None` if the lock is held or the write conflicts.
-    let try_acquire = async || {
-        let stored = store.get(&key).await?;
-        if stored.as_ref().is_some_and(is_held) {
-            return Ok(None);
-        }
-        store.put(&key, stored.map(|stored| stored.version), &lock("b", ttl)).await
-    };
-    let next_version = loop {
-        store.probe(&probe).await.ok();
-        if let Ok(Some(next_version)) = try_acquire().await {
-            break next_version;
-        }
-        sleep(10 * POLL).await;
-    };
-
+    let next_version = acquire_eventually(&store, &key, &lock("b", ttl), &probe).await;
     assert!(
         requested_at.elapsed() >= ttl,
         "a new holder was accepted after {:?}",
@@ -379,6 +363,27 @@ async fn rule_6_lost_locks_stay_blocked<S: Store>(cx: &Subject<S>) {
     if has_lost_data {
         let has_new_generation = read(&store, &key).await.epoch != generation;
         assert!(has_new_generation, "the generation (`Stored::epoch`) has not changed");
+    }
+}
+
+/// Acts as a waiting client: probes the store and retries, even after errors, until `key` is free
+/// and the store accepts `entry`. Returns the new version.
+async fn acquire_eventually(store: &impl Store, key: &str, entry: &Entry, probe: &Probe) -> u64 {
+    // An attempt returns `None` if the lock is held or the write conflicts.
+    let try_acquire = async || {
+        let stored = store.get(key).await?;
+        if stored.as_ref().is_some_and(is_held) {
+            return Ok(None);
+        }
+        store.put(key, stored.map(|stored| stored.version), entry).await
+    };
+
+    loop {
+        store.probe(probe).await.ok();
+        if let Ok(Some(version)) = try_acquire().await {
+            return version;
+        }
+        sleep(10 * POLL).await;
     }
 }
 

@@ -105,20 +105,15 @@ impl<S: Store> Connection<S> {
         let send = || send(Arc::clone(&self.store));
         let lost_reply = || Err(StoreError::unavailable("the test has dropped the reply"));
 
-        // These faults deliver a copy of the write after a delay, unless the connection closes first.
-        if let Some(Fault::LateWrite(delay) | Fault::DuplicatedWrite(delay)) = fault {
-            let write = send();
-            let closed = self.closed.clone();
-            tokio::spawn(async move {
-                let is_still_open = timeout(delay, closed.cancelled()).await.is_err();
-                if is_still_open {
-                    closed.run_until_cancelled(write).await;
-                }
-            });
-        }
-
         match fault {
-            Some(Fault::LateWrite(_)) => lost_reply(),
+            Some(Fault::LateWrite(delay)) => {
+                self.deliver_later(delay, send());
+                lost_reply()
+            }
+            Some(Fault::DuplicatedWrite(delay)) => {
+                self.deliver_later(delay, send());
+                send().await
+            }
             Some(Fault::LostReply) => send().await.and_then(|_| lost_reply()),
             Some(Fault::InterruptedWrite(limit)) => {
                 timeout(limit, send()).await.unwrap_or_else(|_| lost_reply())
@@ -128,10 +123,19 @@ impl<S: Store> Connection<S> {
                 sleep(delay).await;
                 reply
             }
-            Some(Fault::Partition | Fault::Refusal | Fault::DuplicatedWrite(_)) | None => {
-                send().await
-            }
+            Some(Fault::Partition | Fault::Refusal) | None => send().await,
         }
+    }
+
+    /// Runs `write` in the background after `delay`. Closing the connection cancels it.
+    fn deliver_later(&self, delay: Duration, write: impl Future<Output: Send> + Send + 'static) {
+        let closed = self.closed.clone();
+        tokio::spawn(async move {
+            let is_still_open = timeout(delay, closed.cancelled()).await.is_err();
+            if is_still_open {
+                closed.run_until_cancelled(write).await;
+            }
+        });
     }
 }
 

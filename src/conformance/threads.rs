@@ -56,15 +56,8 @@ where
                 }
                 let has_written = step(&store, &state).await;
                 writes.fetch_add(has_written.into(), SeqCst);
-                if has_written {
-                    continue;
-                }
-
-                // A paused clock only advances while all threads wait, so a step that did not write
-                // must sleep to let the writers' timers fire. It must not sleep too soon: advancing
-                // the clock makes any store count as simulated, which waives `MIN_DURATION`.
-                if timer.real_start.elapsed() >= MIN_DURATION {
-                    sleep(Duration::from_millis(1)).await;
+                if !has_written {
+                    timer.let_paused_clock_advance().await;
                 }
             }
         }))
@@ -95,6 +88,17 @@ impl RaceTimer {
         // already interleave the calls, so the race needs no minimum duration.
         let is_simulated = self.is_tokio_paused && !self.tokio_start.elapsed().is_zero();
         is_simulated || self.real_start.elapsed() >= MIN_DURATION
+    }
+
+    /// Sleeps briefly so that the writers' timers can fire, because a paused clock only advances
+    /// while all threads wait.
+    ///
+    /// Does nothing during the first [`MIN_DURATION`]. Advancing the clock then would make any store
+    /// count as simulated, and end the race too soon.
+    async fn let_paused_clock_advance(self) {
+        if self.real_start.elapsed() >= MIN_DURATION {
+            sleep(Duration::from_millis(1)).await;
+        }
     }
 }
 

@@ -22,9 +22,7 @@ pub(crate) async fn first_success<T, E>(
     limit: Duration,
     is_final: fn(&E) -> bool,
 ) -> Result<T, Vec<E>> {
-    let count = u32::try_from(attempts.len()).unwrap_or(u32::MAX);
-    let spread = limit.div_f64(2.0).min(MAX_SPREAD);
-    let delay = spread.checked_div(count).unwrap_or_default().min(MAX_DELAY);
+    let delay = delay_between_starts(attempts.len(), limit);
 
     let mut untried = attempts.into_iter().enumerate();
     let mut running = FuturesUnordered::new();
@@ -34,14 +32,13 @@ pub(crate) async fn first_success<T, E>(
             running.push(async move { (index, attempt.await) });
         }
 
-        let finished = if untried.len() == 0 {
-            running.next().await
+        // Wait for a running attempt to finish, but only until the next one is due to start.
+        let has_untried = untried.len() > 0;
+        let finished = if has_untried {
+            let Ok(finished) = timeout(delay, running.next()).await else { continue };
+            finished
         } else {
-            match timeout(delay, running.next()).await {
-                Ok(finished) => finished,
-                // The next attempt is due.
-                Err(_) => continue,
-            }
+            running.next().await
         };
 
         // If no attempt is running, all have failed.
@@ -55,6 +52,13 @@ pub(crate) async fn first_success<T, E>(
 
     errors.sort_by_key(|(index, _)| *index);
     Err(errors.into_iter().map(|(_, error)| error).collect())
+}
+
+/// Returns a delay that is short enough for all attempts to start within the first half of `limit`.
+fn delay_between_starts(attempts: usize, limit: Duration) -> Duration {
+    let count = u32::try_from(attempts).unwrap_or(u32::MAX);
+    let spread = limit.div_f64(2.0).min(MAX_SPREAD);
+    spread.checked_div(count).unwrap_or_default().min(MAX_DELAY)
 }
 
 #[cfg(test)]

@@ -139,11 +139,7 @@ impl History {
         earliest: u64,
         now: u64,
     ) -> Decision {
-        // The history stores the latest success, whose completion record lasts at least until that
-        // success's own `next` time. A record that is missing before then was deleted to make the
-        // job run again, so the stored success only counts afterwards.
-        let has_succeeded = self.success.is_some_and(|done| done.at == at && now >= done.next);
-        if now >= next || at < earliest || has_succeeded {
+        if now >= next || at < earliest || self.success_prevents_rerun(at, now) {
             return Decision::Ignore;
         }
 
@@ -155,24 +151,33 @@ impl History {
             return if has_attempts_left { Decision::Start } else { Decision::GiveUp };
         }
 
-        // Another schedule, or a replica whose clock is ahead, may have handled a later occurrence.
-        if let Some(latest) = self.latest {
-            // A time far in the future comes from a wrong clock, and must not block the job.
-            let is_credible = latest < next || is_plausible(latest, now);
-            let is_superseded = at < latest && is_credible;
-            if is_superseded {
-                return Decision::Ignore;
-            }
+        if self.has_handled_later_than(Occurrence { at, next }, now) {
+            return Decision::Ignore;
         }
 
         if schedule.can_catch_up(at, now) {
-            Decision::Start
-        } else if is_latest {
-            // It has already been skipped.
-            Decision::Ignore
-        } else {
-            Decision::Skip
+            return Decision::Start;
         }
+
+        let is_already_skipped = is_latest && self.starts == 0;
+        if is_already_skipped { Decision::Ignore } else { Decision::Skip }
+    }
+
+    /// Whether the occurrence `at` has succeeded, and its completion record may have expired since.
+    ///
+    /// That record lasts at least until the success's own `next` time. If it is missing before then,
+    /// it counts as deleted to make the job run again.
+    fn success_prevents_rerun(&self, at: u64, now: u64) -> bool {
+        self.success.is_some_and(|done| done.at == at && now >= done.next)
+    }
+
+    /// Whether another schedule, or a replica whose clock is ahead, has handled a later occurrence.
+    fn has_handled_later_than(&self, Occurrence { at, next }: Occurrence, now: u64) -> bool {
+        let Some(latest) = self.latest else { return false };
+
+        // A time far in the future comes from a wrong clock, and must not block the job.
+        let is_credible = latest < next || is_plausible(latest, now);
+        at < latest && is_credible
     }
 
     /// Records the backoff after a failure, unless no replica may retry the occurrence after it.

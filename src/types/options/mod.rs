@@ -284,13 +284,7 @@ impl Defaults {
             return Err(OptionsError::Zero { name: "max_hold" });
         }
 
-        // A lock's fencing counter expires when unused. It only has to last until the acquisition
-        // has stored its token on a quorum, which takes up to two round trips.
-        let default_idle_ttl = MIN_FENCE_IDLE_TTL.max(node_timeout.saturating_mul(2));
-        let idle_ms = millis(self.fence_idle_ttl.unwrap_or(default_idle_ttl));
-        if idle_ms == 0 {
-            return Err(OptionsError::Zero { name: "fence_idle_ttl" });
-        }
+        let idle_ms = self.fence_idle_ms(node_timeout)?;
 
         Ok(LockParams {
             ttl,
@@ -305,6 +299,18 @@ impl Defaults {
             max_hold,
             idle_ms,
         })
+    }
+
+    /// Returns the time after which a lock's unused fencing counter expires, in milliseconds.
+    fn fence_idle_ms(&self, node_timeout: Duration) -> Result<u64, OptionsError> {
+        // The counter only has to last until the acquisition has stored its token on a quorum, which
+        // takes up to two round trips.
+        let default_idle_ttl = MIN_FENCE_IDLE_TTL.max(node_timeout.saturating_mul(2));
+        let idle_ms = millis(self.fence_idle_ttl.unwrap_or(default_idle_ttl));
+        if idle_ms == 0 {
+            return Err(OptionsError::Zero { name: "fence_idle_ttl" });
+        }
+        Ok(idle_ms)
     }
 
     /// Returns the time between renewals, if any. The lock must stay valid for that long.

@@ -103,13 +103,24 @@ fn overlap(facts: &Facts<'_>, others: &[&Hold<'_>], hold: &Hold<'_>) -> Option<F
         return None;
     }
 
-    let period = (
-        others.iter().map(|other| other.requested_at).fold(hold.requested_at, Ord::min),
-        hold.granted_at,
-    );
+    let first_requested_at =
+        others.iter().map(|other| other.requested_at).fold(hold.requested_at, Ord::min);
+    let period = (first_requested_at, hold.granted_at);
     let ids: Vec<_> = others.iter().map(|other| other.id).collect();
     let text = format!("{} was granted to {:?} while {ids:?} held it", hold.lock, hold.id);
 
+    let excuse = excuse_overlap(facts, others, hold, period);
+    Some(Finding::new(Rule::Exclusion, period, text).of_lock(hold.lock).unless(excuse))
+}
+
+/// Returns the excuse, if any, for granting `hold` while `others` held the lock. `period` covers all
+/// their acquisitions.
+fn excuse_overlap(
+    facts: &Facts<'_>,
+    others: &[&Hold<'_>],
+    hold: &Hold<'_>,
+    period: Period,
+) -> Option<Excuse> {
     // A total data loss is normally an excuse, because a new client mistakes empty servers for a
     // new deployment. It is none if this client had acquired a lock before the loss, on a backend
     // where each client detects a loss and waits out the quarantine by itself.
@@ -120,9 +131,7 @@ fn overlap(facts: &Facts<'_>, others: &[&Hold<'_>], hold: &Hold<'_>) -> Option<F
     // Look for a fault that may have taken the lock from one of the holders. That includes the new
     // holder, whose first votes a fault can expire before its grant.
     let holders = others.iter().copied().chain([hold]);
-    let excuse =
-        holders.filter_map(|holder| taken_from(facts, holder, hold.granted_at)).find(is_acceptable);
-    Some(Finding::new(Rule::Exclusion, period, text).of_lock(hold.lock).unless(excuse))
+    holders.filter_map(|holder| taken_from(facts, holder, hold.granted_at)).find(is_acceptable)
 }
 
 /// Reports `hold` if its fencing token does not exceed that of `previous`, the same lock's

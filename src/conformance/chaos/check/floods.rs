@@ -3,7 +3,7 @@
 use super::{
     super::{
         fault::Effect,
-        history::{Event, History, Micros, SECOND},
+        history::{Entry, Event, History, Micros, SECOND},
         plan::Recipe,
     },
     Facts, Finding, Rule,
@@ -37,26 +37,14 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
 /// part of the outage after `SLOWDOWN` counts.
 fn flood(facts: &Facts<'_>, outage: &Span) -> Option<Finding> {
     let backoff_period = outage.from + SLOWDOWN..outage.to;
+    let entries = || facts.entries().filter(|entry| backoff_period.contains(&entry.at));
 
-    // Each sample is a time, and the total number of requests that the servers had received by then.
-    let mut samples = Vec::new();
-    // Each call that returned raises the request limit.
-    let mut returned_calls = 0;
-    for entry in facts.entries().filter(|entry| backoff_period.contains(&entry.at)) {
-        if entry.event.is_granted_probe() {
-            // The servers still grant locks, so the clients need not slow down.
-            return None;
-        }
-        if let Event::Requests(total) = entry.event {
-            samples.push((entry.at, total));
-        } else if let Event::Returned { .. } = entry.event {
-            returned_calls += 1;
-        }
+    // If the servers still grant locks, the clients need not slow down.
+    if entries().any(|entry| entry.event.is_granted_probe()) {
+        return None;
     }
 
-    // Measure from the first sample to the last, which requires at least two.
-    let [(from, first_total), .., (to, last_total)] = samples[..] else { return None };
-    let period = (from, to);
+    let (period, requests) = measure_requests(entries())?;
 
     // The limit does not apply during another injected stall, which can make the clients reconnect
     // and resend their requests.
@@ -67,7 +55,8 @@ fn flood(facts: &Facts<'_>, outage: &Span) -> Option<Finding> {
         return None;
     }
 
-    let requests = last_total.saturating_sub(first_total);
+    let returned_calls =
+        entries().filter(|entry| matches!(entry.event, Event::Returned { .. })).count();
     let limit = request_limit(facts, outage, period, returned_calls)?;
     if requests <= limit {
         return None;
@@ -79,6 +68,18 @@ fn flood(facts: &Facts<'_>, outage: &Span) -> Option<Finding> {
     let any_client = None;
     let excuse = facts.faults.excuse_old_version_retries(any_client, period);
     Some(Finding::new(Rule::BoundedRequests, period, text).unless(excuse))
+}
+
+/// Returns the period from the first sample of the servers' request counter to the last, and the
+/// number of requests in it. Returns `None` if `entries` has fewer than two samples.
+fn measure_requests<'a>(entries: impl Iterator<Item = &'a Entry>) -> Option<(Period, u64)> {
+    let mut samples = entries.filter_map(|entry| {
+        let Event::Requests(total) = entry.event else { return None };
+        Some((entry.at, total))
+    });
+    let (from, first_total) = samples.next()?;
+    let (to, last_total) = samples.last()?;
+    Some(((from, to), last_total.saturating_sub(first_total)))
 }
 
 /// Returns how many requests the nodes may receive in total during `from..to`, a part of `outage`.

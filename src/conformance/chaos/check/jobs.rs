@@ -298,15 +298,26 @@ fn paused_run(facts: &Facts<'_>, commands: &[Command], run: &Hold<'_>) -> Option
         return None;
     }
 
-    // A client that has read the pause restores it after a data loss. A lost pause is therefore
-    // only an excuse if the client may have been unable to read it first.
     let period = (latest.sent_at, run.granted_at);
-    let may_be_lost = lost_records(facts, period, faults.outages(period)).is_some();
-    let time_to_read = (latest.sent_at, paused_at + START_DELAY);
-    let could_read = faults.is_calm(run.client(), time_to_read);
-    let may_be_unread = !could_read || faults.any(Effect::LostRecords, time_to_read);
-    let excuse = (may_be_lost && may_be_unread).then_some(Excuse::PauseNotRead);
-
+    let excuse = excuse_lost_pause(facts, run, (latest.sent_at, paused_at));
     let text = format!("{:?} ran {} although it was paused", run.id, run.lock);
     Some(Finding::new(Rule::PausedJobDoesNotRun, period, text).of_lock(run.lock).unless(excuse))
+}
+
+/// Excuses `run` if the nodes may have lost the pause before the run's client could read it. A
+/// client that has read a pause restores it after a data loss, and so has no excuse.
+fn excuse_lost_pause(
+    facts: &Facts<'_>,
+    run: &Hold<'_>,
+    (pause_sent_at, paused_at): Period,
+) -> Option<Excuse> {
+    let faults = &facts.faults;
+    let until_run = (pause_sent_at, run.granted_at);
+    let may_be_lost = lost_records(facts, until_run, faults.outages(until_run)).is_some();
+
+    let time_to_read = (pause_sent_at, paused_at + START_DELAY);
+    let could_read = faults.is_calm(run.client(), time_to_read);
+    let may_be_unread = !could_read || faults.any(Effect::LostRecords, time_to_read);
+
+    (may_be_lost && may_be_unread).then_some(Excuse::PauseNotRead)
 }

@@ -1,4 +1,8 @@
 //! Checks that `is_ready` agrees with the results of a client's probes.
+//!
+//! A probe tries to acquire a new name, and its *reading* is the result of `is_ready` at that time.
+//! A *disagreement* is a series of probes that all fail while the client is ready, or all succeed
+//! while it is not.
 
 use std::collections::BTreeMap;
 
@@ -28,60 +32,63 @@ struct Disagreement {
 }
 
 /// Finds the clients whose `is_ready` contradicted their probes for too long.
-///
-/// A probe tries to acquire a new name, and its *reading* is the result of `is_ready` at that time.
-/// A *disagreement* is a series of probes that all fail while the client is ready, or all succeed
-/// while it is not.
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
-    // Per client, the reading that it records just before the result of a probe.
-    let mut readings = BTreeMap::new();
-    // Per client, the disagreement that is still open.
-    let mut disagreements = BTreeMap::<ClientId, Disagreement>::new();
+    let mut clients = BTreeMap::<ClientId, ClientState>::new();
 
     for entry in facts.entries() {
-        let client = entry.client;
+        let state = clients.entry(entry.client).or_default();
+
         if let Event::Ready(is_ready) = entry.event {
-            readings.insert(client, is_ready);
-        }
+            state.reading = Some(is_ready);
+        } else if shows_a_grant(&entry.event) {
+            state.record_grant();
+        } else if let Some((sent_at, outcome)) = probe(entry) {
+            state.record_probe(outcome, entry.at);
 
-        // A server can refuse new names while it still grants existing ones. A grant outside a
-        // probe therefore justifies a reading of `true`, and ends a disagreement about it.
-        let claims_readiness = disagreements.get(&client).is_some_and(|open| open.is_ready);
-        if claims_readiness && shows_a_grant(&entry.event) {
-            disagreements.remove(&client);
-        }
-
-        // The remaining steps only apply to the result of a probe. It consumes the reading, and
-        // closes the disagreement unless the last step inserts that again.
-        let Some((sent_at, outcome)) = probe(entry) else { continue };
-        let reading = readings.remove(&client);
-        let previous = disagreements.remove(&client);
-
-        // A probe with no reading, or with a correct one, ends the disagreement.
-        let Some(is_ready) = reading else { continue };
-        let was_granted = *outcome == Outcome::Ok;
-        if is_ready == was_granted {
-            continue;
-        }
-
-        // The probe continues a disagreement with the same reading, or starts a new one.
-        let disagreement = match previous {
-            Some(open) if open.is_ready == is_ready => {
-                Disagreement { probes: open.probes + 1, ..open }
+            let Some(disagreement) = state.disagreement else { continue };
+            if disagreement.is_too_long(sent_at, entry.at) {
+                findings.extend(disagreement.finding(facts, entry.client, entry.at));
+                // Further wrong probes start a new disagreement, which can be reported too.
+                state.disagreement = None;
             }
-            _ => Disagreement { since: entry.at, is_ready, probes: 1 },
-        };
-
-        // A disagreement that has lasted too long stays closed. If the probes keep disagreeing, they
-        // open a new one, which can be reported too.
-        if disagreement.is_too_long(sent_at, entry.at) {
-            findings.extend(disagreement.finding(facts, client, entry.at));
-        } else {
-            disagreements.insert(client, disagreement);
         }
     }
     findings
+}
+
+#[derive(Default)]
+struct ClientState {
+    /// The reading for the next probe. A client records it just before that probe's result.
+    reading: Option<bool>,
+    /// The disagreement that is still open.
+    disagreement: Option<Disagreement>,
+}
+
+impl ClientState {
+    /// A server can refuse new names while it still grants existing ones. A grant outside a probe
+    /// therefore justifies a reading of `true`, and ends a disagreement about it.
+    fn record_grant(&mut self) {
+        if self.disagreement.is_some_and(|open| open.is_ready) {
+            self.disagreement = None;
+        }
+    }
+
+    /// Starts or continues a disagreement if the probe contradicts its reading. A probe with a
+    /// correct reading, or with none, ends the disagreement.
+    fn record_probe(&mut self, outcome: &Outcome, ended_at: Micros) {
+        let was_granted = *outcome == Outcome::Ok;
+        let wrong_reading = self.reading.take().filter(|is_ready| *is_ready != was_granted);
+        let Some(is_ready) = wrong_reading else {
+            self.disagreement = None;
+            return;
+        };
+
+        match &mut self.disagreement {
+            Some(open) if open.is_ready == is_ready => open.probes += 1,
+            _ => self.disagreement = Some(Disagreement { since: ended_at, is_ready, probes: 1 }),
+        }
+    }
 }
 
 impl Disagreement {

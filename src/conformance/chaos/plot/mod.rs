@@ -116,14 +116,7 @@ fn locks(history: &History, violations: &[&Finding], scale: Scale) -> Section {
     // Only the locks for which a recipe's clients contend have a recipe index.
     shown.retain(|lock| recipe_index(history, lock).is_some() || violated.contains(lock));
 
-    // `row` creates a row on first use. Create them in the order of the recipes, with other locks
-    // last.
-    let mut order = Vec::from_iter(&shown);
-    order.sort_by_key(|lock| recipe_index(history, lock).unwrap_or(usize::MAX));
-    let mut section = Section::new("Locks");
-    for lock in order {
-        section.row(short_name(history, lock));
-    }
+    let mut section = empty_lock_rows(history, &shown);
 
     for (lock, from, to) in tickets(history) {
         let row = section.row(short_name(history, lock));
@@ -146,6 +139,19 @@ fn locks(history: &History, violations: &[&Finding], scale: Scale) -> Section {
         if let Some(lost) = hold.lost {
             row.mark(Mark::Lost, lane, scale.x(lost));
         }
+    }
+    section
+}
+
+/// Returns an empty row for each lock, in the order of the recipes. Locks of no recipe come last.
+fn empty_lock_rows(history: &History, locks: &BTreeSet<&str>) -> Section {
+    let mut order = Vec::from_iter(locks);
+    order.sort_by_key(|lock| recipe_index(history, lock).unwrap_or(usize::MAX));
+
+    let mut section = Section::new("Locks");
+    for lock in order {
+        // `row` creates a row on first use.
+        section.row(short_name(history, lock));
     }
     section
 }

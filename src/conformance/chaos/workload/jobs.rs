@@ -7,7 +7,7 @@ use std::{
 
 use super::{
     super::{
-        history::{Call, Event, Mode, Outcome, micros},
+        history::{Call, Event, Micros, Mode, Outcome, micros},
         plan::Recipe,
     },
     client::Client,
@@ -29,12 +29,7 @@ enum Run {
 pub(super) async fn once(client: &Client) {
     let plan = client.plan();
     let since = client.now();
-
-    // The job is named after a random time slot within the last three TTLs. All clients thus try
-    // the same few jobs, some new and some already completed.
-    let age = micros(client.dice.up_to(plan.ttl * 3));
-    let slot = since.saturating_sub(age) / micros(plan.pause * 4);
-    let name = format!("{}once-{slot}", plan.prefix);
+    let name = draw_one_off_name(client, since);
 
     // If the job runs, it stores the ID that identifies this run in the history.
     let hold_id = Cell::new(None);
@@ -69,6 +64,15 @@ pub(super) async fn once(client: &Client) {
         let Some(hold) = hold_id.get() else { return };
         client.append(Event::JobRecorded { hold });
     }
+}
+
+/// Names a one-off job after a random time slot within the last three TTLs. All clients thus try the
+/// same few jobs, some new and some already completed.
+fn draw_one_off_name(client: &Client, now: Micros) -> String {
+    let plan = client.plan();
+    let age = micros(client.dice.up_to(plan.ttl * 3));
+    let slot = now.saturating_sub(age) / micros(plan.pause * 4);
+    format!("{}once-{slot}", plan.prefix)
 }
 
 pub(super) async fn frequent(client: &Client) {

@@ -91,25 +91,11 @@ async fn find_holder(client: &Client) -> Option<(String, Holder)> {
 /// Reports the locks that remain held, and removes everything under the schedule's prefix.
 pub(super) async fn clean_up(client: &Client) {
     let locker = &client.locker;
-    let plan = client.plan();
     // Kept outside `remove`, so that the latest listing is reported even after a timeout.
     let mut leftovers = Vec::new();
 
     let remove = async {
-        let mut holders = Vec::new();
-
-        // Give the locks time to disappear, because some backends undo cancelled calls in the
-        // background without counting them as pending. Detached locks are meant to stay.
-        for _ in 0..10 {
-            holders = locker.holders_with_prefix(&plan.prefix).await.unwrap_or_default();
-            let held = holders.iter().filter(|(_, holder)| !holder.is_detached());
-            leftovers = held.map(|(name, _)| name.clone()).collect();
-            if leftovers.is_empty() {
-                break;
-            }
-            sleep(plan.ttl / 30).await;
-        }
-
+        let holders = wait_for_releases(client, &mut leftovers).await;
         for (name, holder) in holders {
             locker.force_release(&name, &holder).await.ok();
         }
@@ -118,6 +104,26 @@ pub(super) async fn clean_up(client: &Client) {
 
     timeout(Duration::from_secs(30), remove).await.ok();
     client.append(Event::Leftovers { locks: leftovers });
+}
+
+/// Lists the schedule's locks up to ten times, until only detached ones remain, and returns the last
+/// listing. Each listing replaces `leftovers` with the names of the locks that are not detached.
+///
+/// Some backends need this time, because they undo cancelled calls in the background without
+/// counting them as pending.
+async fn wait_for_releases(client: &Client, leftovers: &mut Vec<String>) -> Vec<(String, Holder)> {
+    let plan = client.plan();
+    let mut holders = Vec::new();
+    for _ in 0..10 {
+        holders = client.locker.holders_with_prefix(&plan.prefix).await.unwrap_or_default();
+        let held = holders.iter().filter(|(_, holder)| !holder.is_detached());
+        *leftovers = held.map(|(name, _)| name.clone()).collect();
+        if leftovers.is_empty() {
+            break;
+        }
+        sleep(plan.ttl / 30).await;
+    }
+    holders
 }
 
 /// Removes the schedule's jobs and completion records.

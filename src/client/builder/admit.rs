@@ -7,7 +7,7 @@ use super::{
 use crate::{
     backend::{
         admit::{AdmitError, FleetAdmission},
-        redis::fleet::admit::prepare,
+        redis::fleet::admit::prepare as prepare_redis,
     },
     runtime::{Clock, RandomSource, is_in_runtime},
     types::{ConnectError, identity},
@@ -53,14 +53,14 @@ impl LockerBuilder {
             let nodes = client.nodes(self.connection.timeout);
             let environment = client.environment(tokio::runtime::Handle::current());
             let fleet = self.fleet(&nodes, &identity);
-            return prepare(nodes, fleet, ttl, environment.clock, environment.random).await;
+            return prepare_redis(nodes, fleet, ttl, environment.clock, environment.random).await;
         }
 
         match select_backend(&self.servers).map_err(ConnectError::from)? {
             BackendKind::Redis => {
                 let nodes = self.redis_nodes()?;
                 let fleet = self.fleet(&nodes, &identity);
-                prepare(nodes, fleet, ttl, Clock::System, RandomSource::System).await
+                prepare_redis(nodes, fleet, ttl, Clock::System, RandomSource::System).await
             }
             #[cfg(feature = "mysql")]
             BackendKind::Store(super::scheme::Builtin::MySql) => {
@@ -74,17 +74,23 @@ impl LockerBuilder {
                 reason: "etcd has no quarantine, so there is nothing to admit",
             }),
             #[cfg(feature = "postgres")]
-            BackendKind::Postgres => {
-                use crate::backend::{interface::RecordKind, postgres};
-
-                let environment = self.environment(tokio::runtime::Handle::current())?;
-                let connector = self
-                    .postgres_connector(self.postgres_url()?.trim(), &environment)
-                    .map_err(ConnectError::from)?;
-                let lock_key_prefix =
-                    [self.prefix_or_default(), RecordKind::Lock.namespace(), ":"].concat();
-                postgres::admit::prepare(connector, lock_key_prefix, ttl).await
-            }
+            BackendKind::Postgres => self.prepare_postgres_admit(ttl).await,
         }
+    }
+
+    #[cfg(feature = "postgres")]
+    async fn prepare_postgres_admit(
+        &mut self,
+        ttl: std::time::Duration,
+    ) -> Result<FleetAdmission, AdmitError> {
+        use crate::backend::{interface::RecordKind, postgres};
+
+        let environment = self.environment(tokio::runtime::Handle::current())?;
+        let connector = self
+            .postgres_connector(self.postgres_url()?.trim(), &environment)
+            .map_err(ConnectError::from)?;
+        let lock_key_prefix =
+            [self.prefix_or_default(), RecordKind::Lock.namespace(), ":"].concat();
+        postgres::admit::prepare(connector, lock_key_prefix, ttl).await
     }
 }

@@ -57,8 +57,8 @@ impl Locker {
             locker: self.clone(),
             name: name.to_owned(),
             has_reported: false,
-            owner: None,
-            expires: self.clock.now(),
+            reported_owner: None,
+            reported_lock_expires: self.clock.now(),
             reread_at: self.clock.now(),
         };
 
@@ -81,10 +81,10 @@ struct Watch {
     name: String,
     has_reported: bool,
     /// The acquisition that was reported last.
-    owner: Option<String>,
+    reported_owner: Option<String>,
     /// When that acquisition ends unless it is renewed.
-    expires: Moment,
-    /// When to update `expires`, if the shared reads omit the remaining time.
+    reported_lock_expires: Moment,
+    /// When to update that expiry, if the shared reads omit the remaining time.
     reread_at: Moment,
 }
 
@@ -103,13 +103,15 @@ impl Watch {
     }
 
     /// Waits after a failed read, but not beyond the time at which the stream must yield `None`.
-    async fn pause(&self) {
-        let left = self.expires.since(self.locker.clock.now());
-        self.locker.before_retry(if self.owner.is_some() { left } else { Duration::MAX }).await;
+    async fn back_off(&self) {
+        let left = self.reported_lock_expires.since(self.locker.clock.now());
+        self.locker
+            .before_retry(if self.reported_owner.is_some() { left } else { Duration::MAX })
+            .await;
     }
 
     fn record_expiry(&mut self, sent: Moment, remaining: Duration) {
-        self.expires = sent.plus(remaining);
+        self.reported_lock_expires = sent.plus(remaining);
         self.reread_at = sent.plus(remaining.checked_div(2).unwrap_or_default());
     }
 
@@ -120,7 +122,7 @@ impl Watch {
             let change = self.locker.backend.subscribe(&[RecordKind::Lock], &self.name).await;
             let (sent, polled) = self.locker.lock_poller.next(&self.name).await?;
             let Some(PolledLock { owner, remaining, .. }) = polled else { return Ok(()) };
-            if !self.has_reported || owner != self.owner {
+            if !self.has_reported || owner != self.reported_owner {
                 return Ok(());
             }
 
@@ -157,8 +159,7 @@ impl Watch {
         let sent = self.locker.clock.now();
         let read = self.locker.holder(&self.name).await;
 
-        // `self.owner` and `self.expires` describe the holder that was reported last.
-        let may_be_held = self.locker.clock.now() < self.expires;
+        let may_be_held = self.locker.clock.now() < self.reported_lock_expires;
         let holder = match read {
             // After nodes lose data, a held lock can read as free until its holder restores the
             // keys.
@@ -167,16 +168,15 @@ impl Watch {
             Err(error) if !error.is_retryable() => return Err(error),
             // A failed read is no change if the last holder's lock may still be valid, or if no
             // holder was known.
-            Err(_) if may_be_held || self.owner.is_none() => {
-                // Back off before the caller reads again.
-                self.pause().await;
+            Err(_) if may_be_held || self.reported_owner.is_none() => {
+                self.back_off().await;
                 return Ok(Reading::Unchanged);
             }
             // The outage has outlasted the lock of the last holder, so report no holder.
             Err(_) => None,
         };
 
-        // Update `self.expires` even if the holder is the same, because it may have renewed its lock.
+        // Update the expiry even if the holder is the same, because it may have renewed its lock.
         self.record_expiry(sent, holder.as_ref().map_or(Duration::ZERO, Holder::remaining));
         Ok(self.report_if_changed(holder))
     }
@@ -184,11 +184,11 @@ impl Watch {
     /// Returns `Changed` for the first reading and for a new owner, and records it as reported.
     fn report_if_changed(&mut self, holder: Option<Holder>) -> Reading {
         let owner = holder.as_ref().map(|holder| &holder.owner);
-        if self.has_reported && owner == self.owner.as_ref() {
+        if self.has_reported && owner == self.reported_owner.as_ref() {
             return Reading::Unchanged;
         }
         self.has_reported = true;
-        self.owner = owner.cloned();
+        self.reported_owner = owner.cloned();
         Reading::Changed(holder)
     }
 }

@@ -275,36 +275,33 @@ impl Locker {
             Claim::Running => return Ok(Once::Running),
         };
 
-        // 2. A periodic job's period counts from its first attempt. `first_attempt` finds the record of
-        //    an earlier, failed attempt, and then marks `retention` as that of a retry. Otherwise it
-        //    stores this attempt as the first. Other jobs keep their retention, and get a time of zero.
+        // 2. A periodic job's period counts from its first attempt, which may be an earlier one that
+        //    failed. The retention then becomes that of a retry. Other jobs are unaffected.
         let lease = guard.borrow().lend();
         let since_call = self.clock.now().since(called);
-        let (retention, since_first_attempt) = first_attempt(&*lease, retention, since_call).await;
+        let (retention, since_first_attempt) =
+            read_or_record_first_attempt(&*lease, retention, since_call).await;
 
         // 3. Run the job. A failure leaves no completion record, so the next call retries.
         let job_started = self.clock.now();
         // The `async` block defers the call of `body` until `while_held` has checked the lock. The
         // lock may have expired since its grant, and the call alone may start the job.
         let ended = while_held(&lease, pin!(async { body(&mut guard).await })).await;
-        // `ended` is `None` if the lock was lost before the job finished.
-        let Some(job_result) = ended else {
-            guard.into().release().await.ok();
-            return Err(OnceError::Lost);
+        let outcome = match ended {
+            Some(job_result) => job_result.map_err(OnceError::Body),
+            None => Err(OnceError::Lost),
         };
-        let value = match job_result {
+        let value = match outcome {
             Ok(value) => value,
             Err(error) => {
                 guard.into().release().await.ok();
-                return Err(OnceError::Body(error));
+                return Err(error);
             }
         };
 
         // 4. Record the completion, and release the lock.
         let elapsed = since_first_attempt.saturating_add(self.clock.now().since(job_started));
-        // If little of the period is left, the completion record could expire before a waiting
-        // caller reads it. `success` is then a longer-lived record for such callers.
-        let success = success_record(retention, elapsed);
+        let success = success_record_for_waiters(retention, elapsed);
         match self.complete(guard.into(), name.to_owned(), retention, elapsed, success).await {
             Ok(()) => Ok(Once::Ran(value)),
             Err(Unconfirmed::Record(nodes)) => Err(OnceError::NotRemembered { value, nodes }),
@@ -383,7 +380,7 @@ impl Locker {
 }
 
 /// Returns a record of a periodic job's success, if waiting callers could miss its completion record.
-fn success_record(retention: Retention, elapsed: Duration) -> Option<NewRecord> {
+fn success_record_for_waiters(retention: Retention, elapsed: Duration) -> Option<NewRecord> {
     if matches!(retention, Retention::After(_)) {
         return None;
     }
@@ -394,7 +391,7 @@ fn success_record(retention: Retention, elapsed: Duration) -> Option<NewRecord> 
 /// Records the first attempt of a period. Returns the retention to use, and the time since that attempt.
 ///
 /// This is best effort: if it fails, the period counts from the current attempt.
-async fn first_attempt(
+async fn read_or_record_first_attempt(
     lease: &dyn Lease,
     retention: Retention,
     waited: Duration,

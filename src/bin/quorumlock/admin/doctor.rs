@@ -21,51 +21,51 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same limit for a second client, once the first has waited for slow nodes.
 const OBSERVER_TIMEOUT: Duration = Duration::from_millis(500);
 /// A server can pass every check and still fail writes, for example when its disk is full.
-const UNCHECKED: &str = "not checked: whether writes succeed, because doctor stores nothing; run `quorumlock verify` to test them";
+const WRITES_NOT_CHECKED: &str = "not checked: whether writes succeed, because doctor stores nothing; run `quorumlock verify` to test them";
 
 /// The nodes, as a new client finds them.
 struct Survey {
     nodes: Vec<NodeStatus>,
     /// Whether the client could lock, or why it failed to connect.
-    ready: Result<bool, Failure>,
+    can_lock: Result<bool, Failure>,
 }
 
 /// Prints the state of each node and of the job records. Fails if too few servers vote.
 pub(crate) async fn status(fleet: &Fleet, format: Format) -> Result<End, Failure> {
     // The observer is a second client, which reports the nodes' states even if connecting fails.
     let observer = fleet.observe();
-    let Survey { nodes, ready } = survey(fleet, observer.as_ref()).await;
-    // `ready` is whether a new client could acquire locks, or why it failed to connect.
-    let can_lock = matches!(ready, Ok(true));
-
-    if !nodes.is_empty() {
-        let rows = nodes.iter().map(|node| {
-            let votes = node.state == NodeState::Voting;
-            json!({ "node": node.node.as_str(), "votes": votes, "state": node.state.to_string() })
-        });
-        let refusal = ready.as_ref().err().map(|failure| &failure.why);
-        // Whether the job records have been copied to all nodes, as a JSON keyword and as text.
-        let (records, explanation) = job_records(observer.as_ref()).await.unzip();
-        let all = json!({
-            "can_lock": can_lock,
-            "refusal": refusal,
-            "job_records": records,
-            "nodes": rows.collect::<Value>(),
-        });
-
-        // Print everything as JSON, or only the nodes as a table.
-        show(format.json, &all, "/nodes", &["node", "state"]);
-        if !format.json {
-            if let Some(explanation) = explanation {
-                write(format!("\njob records: {explanation}\n"));
-            }
-        }
+    let survey = survey(fleet, observer.as_ref()).await;
+    if !survey.nodes.is_empty() {
+        print_status(&survey, observer.as_ref(), format).await;
     }
 
-    match ready {
-        Ok(true) => Ok(End::Exited(0)),
-        Ok(false) => Ok(End::NoQuorum),
-        Err(connect_failure) => Err(connect_failure),
+    let can_lock = survey.can_lock?;
+    Ok(if can_lock { End::Exited(0) } else { End::NoQuorum })
+}
+
+/// Prints the surveyed nodes, and the state of the job records that `observer` reads.
+async fn print_status(survey: &Survey, observer: Option<&Locker>, format: Format) {
+    let can_lock = matches!(survey.can_lock, Ok(true));
+    let rows = survey.nodes.iter().map(|node| {
+        let votes = node.state == NodeState::Voting;
+        json!({ "node": node.node.as_str(), "votes": votes, "state": node.state.to_string() })
+    });
+    let refusal = survey.can_lock.as_ref().err().map(|failure| &failure.why);
+    // Whether the job records have been copied to all nodes, as a JSON keyword and as text.
+    let (records, explanation) = job_records(observer).await.unzip();
+    let all = json!({
+        "can_lock": can_lock,
+        "refusal": refusal,
+        "job_records": records,
+        "nodes": rows.collect::<Value>(),
+    });
+
+    // Print everything as JSON, or only the nodes as a table.
+    show(format.json, &all, "/nodes", &["node", "state"]);
+    if !format.json {
+        if let Some(explanation) = explanation {
+            write(format!("\njob records: {explanation}\n"));
+        }
     }
 }
 
@@ -87,11 +87,13 @@ async fn job_records(observer: Option<&Locker>) -> Option<(&'static str, &'stati
 /// Connects a client. If that fails, the states of the nodes are the observer's.
 async fn survey(fleet: &Fleet, observer: Option<&Locker>) -> Survey {
     match (fleet.connect().await, observer) {
-        (Ok(locker), _) => Survey { nodes: settled(&locker).await, ready: Ok(locker.is_ready()) },
-        (Err(failure), Some(observer)) => {
-            Survey { nodes: settled(observer).await, ready: Err(failure) }
+        (Ok(locker), _) => {
+            Survey { nodes: settled(&locker).await, can_lock: Ok(locker.is_ready()) }
         }
-        (Err(failure), None) => Survey { nodes: Vec::new(), ready: Err(failure) },
+        (Err(failure), Some(observer)) => {
+            Survey { nodes: settled(observer).await, can_lock: Err(failure) }
+        }
+        (Err(failure), None) => Survey { nodes: Vec::new(), can_lock: Err(failure) },
     }
 }
 
@@ -122,16 +124,14 @@ pub(crate) async fn doctor(fleet: &Fleet, format: Format) -> Result<End, Failure
     let diagnose = async { Some(observer.as_ref()?.diagnose().await) };
     let (diagnoses, survey) = tokio::join!(diagnose, survey(fleet, observer.as_ref()));
     let diagnoses = diagnoses.unwrap_or_default();
-    let can_lock = matches!(survey.ready, Ok(true));
-    let refusal = survey.ready.err().map(|failure| failure.why);
+    let can_lock = matches!(survey.can_lock, Ok(true));
+    let refusal = survey.can_lock.err().map(|failure| failure.why);
 
     let mut rows = Vec::new();
     let mut advice = Vec::new();
     let mut is_healthy = can_lock;
     for (node, NodeStatus { state, .. }) in diagnoses.iter().zip(&survey.nodes) {
-        let server = node.master.as_ref().unwrap_or(&node.address);
-        advice.extend(node.problems.iter().map(|problem| format!("{server}: {problem}")));
-        advice.extend(node.warnings.iter().map(|warning| format!("{server}: warning: {warning}")));
+        advice.extend(problems_and_warnings(node));
         is_healthy &= *state == NodeState::Voting && node.problems.is_empty();
         rows.push(row(node, state, format.json));
     }
@@ -141,8 +141,7 @@ pub(crate) async fn doctor(fleet: &Fleet, format: Format) -> Result<End, Failure
     }
     if is_healthy {
         if !fleet.is_redis() {
-            // Point out that writes were not tested.
-            advice.push(UNCHECKED.to_owned());
+            advice.push(WRITES_NOT_CHECKED.to_owned());
         }
         let warnings = diagnoses.iter().map(|node| node.warnings.len()).sum();
         advice.push(conclusion(warnings));
@@ -159,6 +158,14 @@ pub(crate) async fn doctor(fleet: &Fleet, format: Format) -> Result<End, Failure
         }
     }
     Ok(End::Exited(u8::from(!is_healthy)))
+}
+
+/// Returns a line for each problem and each warning, prefixed with the server's address.
+fn problems_and_warnings(node: &Diagnosis) -> impl Iterator<Item = String> {
+    let server = node.master.as_ref().unwrap_or(&node.address);
+    let problems = node.problems.iter().map(move |problem| format!("{server}: {problem}"));
+    let warnings = node.warnings.iter().map(move |warning| format!("{server}: warning: {warning}"));
+    problems.chain(warnings)
 }
 
 fn non_empty_columns(rows: &[Value]) -> Vec<&'static str> {

@@ -66,15 +66,19 @@ pub(crate) async fn watch(arguments: Watch) -> io::Result<End> {
     watcher.start(&arguments.command, &stdin);
     drop(stdin);
 
-    let mut is_orphaned = false;
-    let mut was_suspended = false;
-    // `tick` sends any SIGTERM or SIGKILL that is due, and breaks once the run is over.
-    while watcher.tick().is_continue() {
-        let pause = watcher.pause();
+    let mut has_parent_exited = false;
+    let mut has_warned = false;
+    loop {
+        let is_run_over = watcher.reap_and_send_due_signals().is_break();
+        if is_run_over {
+            break;
+        }
+
+        let pause = watcher.time_to_next_check();
         tokio::select! {
-            request = watcher.channel.receive::<Request>(), if !is_orphaned => {
+            request = watcher.channel.receive::<Request>(), if !has_parent_exited => {
                 // Once the parent has exited, the lock is no longer renewed.
-                is_orphaned = request.is_none();
+                has_parent_exited = request.is_none();
                 watcher.handle(request.unwrap_or(Request::Lost));
             }
             // Undo Ctrl-Z, because the user's shell cannot resume a process group that it did not
@@ -87,8 +91,8 @@ pub(crate) async fn watch(arguments: Watch) -> io::Result<End> {
         }
 
         // Warn once if job control has stopped the parent, which then cannot renew the lock.
-        if !was_suspended && watcher.scope.is_suspended() {
-            was_suspended = true;
+        if !has_warned && watcher.scope.is_suspended() {
+            has_warned = true;
             // Printing can block, and this thread must remain able to terminate the command.
             thread::Builder::new().spawn(|| note(SUSPENDED)).ok();
         }
@@ -186,7 +190,7 @@ impl Watcher {
     }
 
     /// Sends any signals that are due. Breaks once the watcher can exit.
-    fn tick(&mut self) -> ControlFlow<()> {
+    fn reap_and_send_due_signals(&mut self) -> ControlFlow<()> {
         let has_children = self.reap();
         if self.command.is_none() && self.scope.is_empty(has_children, self.daemons) {
             return ControlFlow::Break(());
@@ -232,7 +236,7 @@ impl Watcher {
         self.scope.signal(Signal::KILL, self.daemons);
     }
 
-    fn pause(&self) -> Duration {
+    fn time_to_next_check(&self) -> Duration {
         if self.is_terminating {
             return EXIT_POLL_INTERVAL;
         }

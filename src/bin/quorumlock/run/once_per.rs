@@ -37,26 +37,21 @@ impl Session<'_> {
         // the next attempt skips the command, even if `period` has already passed.
         let mut waited = Duration::ZERO;
         loop {
-            let end = self.once_now(period, wait, waited).await;
+            let end = self.attempt_once(period, wait, waited).await;
             let is_unavailable = matches!(end, Err(Failure { end: End::NoQuorum, .. }));
 
-            // If the attempt failed on a busy SQLite file, `retries_busy_file` pauses and returns whether
-            // to retry. It has its own deadline, so it applies even if `wait` allows no wait for the lock.
-            let busy_file = async { is_unavailable && wait.retries_busy_file(&self.locker).await };
-            let should_retry_now = unless_signalled(busy_file, &mut self.signals).await?;
-            if should_retry_now {
+            // A busy SQLite file has its own deadline, so it is retried even if `wait` allows no wait
+            // for the lock.
+            let busy_pause =
+                async { is_unavailable && wait.pause_for_busy_retry(&self.locker).await };
+            let should_retry_busy_file = unless_signalled(busy_pause, &mut self.signals).await?;
+            if should_retry_busy_file {
                 continue;
             }
 
             // Otherwise, retry only a held lock or an outage, and only while time is left.
             let left = wait.for_lock();
-            // A missing etcd permission (`is_denied`) also appears as `NoQuorum`, but is final.
-            if left.is_zero() || is_denied(&self.locker) {
-                return end;
-            }
-            let is_held = matches!(end, Err(Failure { end: End::Held(_), .. }));
-            let is_temporary = is_held || is_unavailable;
-            if !is_temporary {
+            if left.is_zero() || self.is_final(&end) {
                 return end;
             }
 
@@ -72,9 +67,19 @@ impl Session<'_> {
         }
     }
 
+    /// Returns whether the result of an attempt is final. Only a held lock or an outage is temporary.
+    fn is_final(&self, end: &Result<End, Failure>) -> bool {
+        // A missing etcd permission also appears as `NoQuorum`, but waiting does not fix it.
+        if is_denied(&self.locker) {
+            return true;
+        }
+        let is_temporary = matches!(end, Err(Failure { end: End::Held(_) | End::NoQuorum, .. }));
+        !is_temporary
+    }
+
     /// Makes one attempt to run the command. `waited` is the time since the first attempt. If a run
     /// has succeeded in that time, the command is skipped even if the period has ended.
-    async fn once_now(
+    async fn attempt_once(
         &mut self,
         period: Duration,
         wait: Wait,

@@ -38,7 +38,7 @@ pub(crate) struct Wait {
     lock: Duration,
     quarantine: Duration,
     /// Until when a failed first connection is retried.
-    reconnect: Duration,
+    reconnect_until: Duration,
     /// Until when requests are retried on a busy SQLite file.
     busy: Duration,
 }
@@ -47,7 +47,12 @@ impl Wait {
     /// `-n` waits only for a busy file, and for a quarantine, because no other process holds the lock then.
     pub(crate) fn none() -> Self {
         let busy = clock::now().saturating_add(MAX_BUSY_WAIT);
-        Self { lock: Duration::ZERO, quarantine: Duration::MAX, reconnect: Duration::ZERO, busy }
+        Self {
+            lock: Duration::ZERO,
+            quarantine: Duration::MAX,
+            reconnect_until: Duration::ZERO,
+            busy,
+        }
     }
 
     /// A plain `run` fails if the servers are unreachable, so that cron jobs do not pile up during an outage.
@@ -58,7 +63,7 @@ impl Wait {
     /// `-w` bounds all waiting, starting now.
     pub(crate) fn up_to(limit: Duration) -> Self {
         let deadline = clock::now().saturating_add(limit);
-        Self { lock: deadline, quarantine: deadline, reconnect: deadline, busy: deadline }
+        Self { lock: deadline, quarantine: deadline, reconnect_until: deadline, busy: deadline }
     }
 
     pub(crate) fn for_lock(self) -> Duration {
@@ -84,7 +89,7 @@ impl Wait {
     }
 
     /// Waits until the client has connected. Retries unreachable servers until the deadline
-    /// `self.reconnect`. Other errors, such as a wrong password, are final.
+    /// `self.reconnect_until`. Other errors, such as a wrong password, are final.
     pub(crate) async fn connected(self, fleet: &Fleet, locker: &Locker) -> Result<(), Failure> {
         let mut is_announced = false;
         loop {
@@ -102,7 +107,9 @@ impl Wait {
                     finish_handshake(locker).await;
                     return Ok(());
                 }
-                Err(error @ ConnectError::NoQuorum { .. }) if clock::now() < self.reconnect => {
+                Err(error @ ConnectError::NoQuorum { .. })
+                    if clock::now() < self.reconnect_until =>
+                {
                     if !is_announced {
                         is_announced = true;
                         note(&format!("waiting for the servers: {error}"));
@@ -111,7 +118,7 @@ impl Wait {
                 }
                 Err(error @ ConnectError::NoQuorum { .. }) => {
                     // The deadline has passed, but a busy SQLite file has a deadline of its own.
-                    let should_retry = self.retries_busy_file(locker).await;
+                    let should_retry = self.pause_for_busy_retry(locker).await;
                     if !should_retry {
                         return Err(Failure::new(End::NoQuorum, &explain(&error)));
                     }
@@ -132,14 +139,14 @@ impl Wait {
     ) -> Result<T, AcquireError> {
         loop {
             match acquire().await {
-                Err(error) if error.is_no_quorum() && self.retries_busy_file(locker).await => {}
+                Err(error) if error.is_no_quorum() && self.pause_for_busy_retry(locker).await => {}
                 result => return result,
             }
         }
     }
 
     /// Returns whether a failed request should be repeated because the file is busy, after a pause.
-    pub(crate) async fn retries_busy_file(self, locker: &Locker) -> bool {
+    pub(crate) async fn pause_for_busy_retry(self, locker: &Locker) -> bool {
         if !pause_while_busy(locker, self.busy).await {
             return false;
         }

@@ -39,15 +39,14 @@ impl Scheduler<'_> {
     /// too. It returns an error if the scheduler stops meanwhile.
     pub(super) async fn attempt<E: Display>(
         &self,
-        mut run: Run,
+        run: Run,
         failures: u32,
         job: impl AsyncFnOnce(&FencedGuard, SystemTime) -> Result<(), E>,
     ) -> Result<bool, AcquireError> {
         let Self { locker, name, .. } = *self;
         let lease = run.guard.lease();
         let began = locker.clock.now();
-        // `hold` only provides the cause for the log if the lock is lost.
-        let hold = Hold::new(locker, run.guard.lease());
+        let loss_diagnostics = Hold::new(locker, run.guard.lease());
 
         // Run the job. `ended` is its result, or `None` if the lock was lost first. Meanwhile,
         // repair the job's records on restarted nodes, which only the lock's holder can do.
@@ -62,20 +61,34 @@ impl Scheduler<'_> {
         };
         let took = locker.clock.now().since(began);
 
-        let at_ms = run.at;
-        let attempt = failures.saturating_add(1);
         let Some(result) = ended else {
-            let cause = hold.loss_cause();
+            let cause = loss_diagnostics.loss_cause();
             tracing::warn!(
                 job = name,
-                at_ms,
-                attempt,
+                at_ms = run.at,
+                attempt = failures.saturating_add(1),
                 cause,
                 "job cancelled because its lock was lost"
             );
             metrics::job_ran(name, "lost", took);
             return Ok(false);
         };
+
+        self.finish_run(run, result, took, failures).await
+    }
+
+    /// Logs and stores the `result` of a job that has returned, and returns whether it succeeded.
+    /// `failures` counts this replica's earlier failed attempts at the same scheduled run.
+    async fn finish_run(
+        &self,
+        mut run: Run,
+        result: Result<(), String>,
+        took: Duration,
+        failures: u32,
+    ) -> Result<bool, AcquireError> {
+        let name = self.name;
+        let at_ms = run.at;
+        let attempt = failures.saturating_add(1);
 
         let error_message = result.as_ref().err().map(String::as_str);
         run.history.end_run(run.occurrence, took, error_message);

@@ -60,9 +60,9 @@ impl Scheduler<'_> {
                 Ok(guard) => self.choose_run(guard, occurrence, eligible).await,
                 Err(error) => Err(error),
             };
-            // `closing` means that the whole client is shutting down, so discard even a chosen run.
-            // If only this scheduler is stopping, that run still starts.
-            if self.locker.background.closing.is_cancelled() {
+            // A shutdown discards even a chosen run. If only this scheduler is stopping, that run starts.
+            let is_client_shutting_down = self.locker.background.closing.is_cancelled();
+            if is_client_shutting_down {
                 return Err(AcquireError::ShutDown);
             }
 
@@ -100,8 +100,8 @@ impl Scheduler<'_> {
         Ok(Records {
             is_completed: completion.is_some(),
             history: History::parse(history),
-            pause: self.monitor.latest_pause(JobRequest::parse(pause)),
-            trigger: self.monitor.latest_trigger(JobRequest::parse(trigger)),
+            pause: self.monitor.merge_known_pause(JobRequest::parse(pause)),
+            trigger: self.monitor.merge_known_trigger(JobRequest::parse(trigger)),
         })
     }
 
@@ -117,34 +117,25 @@ impl Scheduler<'_> {
     ) -> Result<Option<Run>, AcquireError> {
         let lease = guard.lease();
         let at = occurrence.at;
-        let Records { is_completed, mut history, pause, trigger } = self.read(&*lease, at).await?;
+        let mut records = self.read(&*lease, at).await?;
         // Read the clock after the records: if the completion record has expired, `now` is past
         // `occurrence.next`, so the job does not run again.
         let now = self.now();
 
-        // 1. Update a local copy of the history, and register this replica's schedule in it.
-        let stored = history.clone();
-        let first_seen_at = self.register(&mut history, occurrence, now);
-        self.repair_history(&mut history, at, is_completed, now);
+        // 1. Register this replica's schedule in the local copy of the history, and repair that copy.
+        let stored_history = records.history.clone();
+        let first_seen_at = self.register(&mut records.history, occurrence, now);
+        self.repair_history(&mut records.history, at, records.is_completed, now);
 
         // 2. Decide whether the occurrence should start. An occurrence is ignored if it was due
         //    before the schedule was first registered, or before the job was last resumed.
-        let earliest = first_seen_at.max(self.resumed_at(pause, now).await);
-        // It is also ignored if it has completed, or if the job is paused. `self.completed` remembers
-        // the completed occurrence across calls, because the servers may lose its record.
-        if is_completed {
-            self.completed = Some(at);
-        }
-        let decision = if self.completed == Some(at) || pause.is_open() {
-            Decision::Ignore
-        } else {
-            history.decide(&self.schedule, occurrence, earliest, now)
-        };
+        let earliest = first_seen_at.max(self.resumed_at(records.pause, now).await);
+        let decision = self.decide_occurrence(&records, occurrence, earliest, now);
+        let Records { mut history, trigger, .. } = records;
 
         // 3. Serve an operator's request for a run. If the occurrence is about to start, its run
         //    serves the request, so that the work is not done twice. Otherwise start an extra run.
-        //    `take_trigger` closes the request on the servers, so that no other replica serves it too.
-        let request = self.take_trigger(trigger, now).await?;
+        let request = self.close_and_take_trigger(trigger, now).await?;
         if let Some(requested_at) = request {
             let needs_extra_run = decision != Decision::Start;
             if needs_extra_run {
@@ -154,22 +145,44 @@ impl Scheduler<'_> {
             }
         }
 
-        // 4. If the caller accepts only a requested run and there is no request, nothing starts.
-        let is_eligible = eligible == Eligible::AnyRun || request.is_some();
-        let decision = if is_eligible { decision } else { Decision::Ignore };
-
-        // 5. Add the decision to the history, and store the history.
-        let skipped = self.apply(decision, &mut history, earliest, at, now);
-        self.store_decision(&*lease, decision, &mut history, &stored).await?;
-
-        // Remember the registration time and the latest handled occurrence. If the servers lose the
-        // history, step 1 of a later call restores both.
-        self.first_seen_at = Some(first_seen_at);
-        self.last_handled = history.latest();
+        // 4. Store the decision. A caller that accepts only a requested run starts nothing without one.
+        let lacks_required_request = eligible == Eligible::RequestedRun && request.is_none();
+        let decision = if lacks_required_request { Decision::Ignore } else { decision };
+        let skipped = self.apply_to_history(decision, &mut history, earliest, at, now);
+        self.store_decision(&*lease, decision, &mut history, &stored_history).await?;
+        self.remember_progress(first_seen_at, &history);
         self.report_skipped(skipped);
 
         let run = Run { guard, history, at, occurrence: Some(occurrence) };
         Ok((decision == Decision::Start).then_some(run))
+    }
+
+    /// Ignores `occurrence` if it has completed or the job is paused. Otherwise the history decides.
+    /// Remembers a completion for later calls, because the servers may lose its record.
+    fn decide_occurrence(
+        &mut self,
+        records: &Records,
+        occurrence: Occurrence,
+        earliest: u64,
+        now: u64,
+    ) -> Decision {
+        let Records { is_completed, pause, .. } = *records;
+        let at = occurrence.at;
+        if is_completed {
+            self.last_completed = Some(at);
+        }
+
+        if self.last_completed == Some(at) || pause.is_open() {
+            return Decision::Ignore;
+        }
+        records.history.decide(&self.schedule, occurrence, earliest, now)
+    }
+
+    /// Remembers the schedule's registration time and the latest handled occurrence, so that a later
+    /// claim can restore both if the servers lose the history.
+    fn remember_progress(&mut self, first_seen_at: u64, history: &History) {
+        self.first_seen_at = Some(first_seen_at);
+        self.last_handled = history.latest();
     }
 
     /// Adds what the stored history may lack: the outcome of a run that its replica did not record,
@@ -208,7 +221,7 @@ impl Scheduler<'_> {
     ///
     /// Returns how many occurrences this change skips: those missed since `earliest`, plus this one
     /// for `Skip`.
-    fn apply(
+    fn apply_to_history(
         &self,
         decision: Decision,
         history: &mut History,
@@ -238,25 +251,27 @@ impl Scheduler<'_> {
 
     /// Returns the time of a requested run that this replica must start. Closing the request
     /// first makes it start at most one run.
-    async fn take_trigger(
+    async fn close_and_take_trigger(
         &mut self,
         trigger: JobRequest,
         now: u64,
     ) -> Result<Option<u64>, AcquireError> {
         if trigger.is_pending(now) {
             let closed = trigger.close(now);
-            self.taken = Some(TakenTrigger { requested_at: trigger.unix_ms, closed });
+            self.unserved_trigger = Some(TakenTrigger { requested_at: trigger.unix_ms, closed });
         } else {
             // A write that timed out may have been applied, but only to a minority. The request
             // therefore stays taken, and is written again, if the record is this replica's own.
-            self.taken = self.taken.filter(|taken| taken.closed == trigger);
+            self.unserved_trigger = self.unserved_trigger.filter(|taken| taken.closed == trigger);
         }
-        let Some(TakenTrigger { requested_at, closed }) = self.taken else { return Ok(None) };
+        let Some(TakenTrigger { requested_at, closed }) = self.unserved_trigger else {
+            return Ok(None);
+        };
 
         self.locker.write_request(RecordKind::Trigger, self.name, closed).await?;
         tracing::debug!(job = self.name, requested_at, "took the job's requested run");
         // The servers may lose the write before the next poll.
-        self.monitor.latest_trigger(closed);
+        self.monitor.merge_known_trigger(closed);
         Ok(Some(requested_at))
     }
 

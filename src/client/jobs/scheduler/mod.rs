@@ -204,9 +204,9 @@ struct Scheduler<'a> {
     first_seen_at: Option<u64>,
     /// Whether the job was paused at the last claim.
     is_paused: bool,
-    taken: Option<TakenTrigger>,
+    unserved_trigger: Option<TakenTrigger>,
     /// The latest occurrence that this replica has seen succeed. The servers may lose its record.
-    completed: Option<u64>,
+    last_completed: Option<u64>,
     /// The latest occurrence that any replica had started or skipped at the last claim.
     last_handled: Option<u64>,
     monitor: Arc<Monitor>,
@@ -271,8 +271,8 @@ impl<'a> Scheduler<'a> {
             started: locker.clock.now(),
             first_seen_at: None,
             is_paused: false,
-            taken: None,
-            completed: None,
+            unserved_trigger: None,
+            last_completed: None,
             last_handled: None,
             monitor: Arc::new(Monitor::new(locker, name)),
             stopping,
@@ -295,9 +295,8 @@ impl<'a> Scheduler<'a> {
             let mut progress = Progress { occurrence, attempts: 0, is_done: false };
             // `next_run` waits for each run, and returns `None` once the next occurrence is due.
             while let Some(run) = self.next_run(&mut progress).await? {
-                // `self.taken` holds an operator's request that this replica has accepted but not yet
-                // served. This run serves it, so clear it, or the next claim would serve it again.
-                self.taken = None;
+                // Any run serves the operator's request that this replica has taken, if there is one.
+                self.unserved_trigger = None;
                 if run.occurrence.is_none() {
                     // This is an extra run, which an operator has requested outside the schedule. It
                     // does not count as an attempt of the occurrence.
@@ -332,7 +331,7 @@ impl<'a> Scheduler<'a> {
     /// Counts a finished attempt, and decides whether this replica makes another.
     fn count_attempt(&mut self, progress: &mut Progress, has_succeeded: bool) {
         progress.attempts = progress.attempts.saturating_add(1);
-        self.completed = has_succeeded.then_some(progress.occurrence.at);
+        self.last_completed = has_succeeded.then_some(progress.occurrence.at);
 
         let was_last = progress.attempts >= self.schedule.attempts;
         progress.is_done = has_succeeded || was_last;

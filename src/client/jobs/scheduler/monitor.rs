@@ -26,7 +26,7 @@ pub(super) struct Monitor {
     trigger: Mutex<KnownTrigger>,
     polled: watch::Sender<Polled>,
     /// Requests a read although the records have not changed.
-    wanted: Notify,
+    read_requested: Notify,
 }
 
 impl Monitor {
@@ -37,7 +37,7 @@ impl Monitor {
             pause: Mutex::default(),
             trigger: Mutex::default(),
             polled: watch::Sender::new(Polled::default()),
-            wanted: Notify::new(),
+            read_requested: Notify::new(),
         }
     }
 
@@ -61,49 +61,44 @@ impl Monitor {
             let change = self.locker.backend.subscribe(&RecordKind::STATES, &self.name).await;
             let polled = next_poll(&self.locker, &self.name).await;
 
-            // `latest_pause` and `latest_trigger` merge the stored record into this replica's memory,
-            // and return the record that applies. If that differs from the stored one, the servers
-            // have lost an update.
+            // If this replica knows a newer record than the stored one, the servers have lost an update.
             let stored_pause = polled.pause;
             let stored_trigger = polled.trigger;
-            let pause = self.latest_pause(stored_pause);
-            let trigger = self.latest_trigger(stored_trigger);
+            let pause = self.merge_known_pause(stored_pause);
+            let trigger = self.merge_known_trigger(stored_trigger);
             // A rollback can reopen a request that was already handled. Publish the newer trigger,
             // so that such a request does not wake the scheduler.
             self.polled.send_replace(Polled { trigger, ..polled });
 
             if trigger != stored_trigger {
                 debug_assert!(stored_trigger.precedes(trigger), "a restored trigger is newer");
-                let action = if trigger.is_withdrawn() { "cancellation" } else { "start" };
-                self.restore(RecordKind::Trigger, trigger, &format!("{action} of a requested run"))
-                    .await;
+                self.restore_trigger(trigger).await;
             }
             if pause != stored_pause {
-                let action = if pause.is_open() { "pause" } else { "resumption" };
-                self.restore(RecordKind::Pause, pause, action).await;
+                self.restore_pause(pause).await;
                 // Do not wait for a change, so that a failed write is retried at the next poll.
                 continue;
             }
 
             // If the backend supports subscriptions, postpone the next read until a record changes
-            // or the scheduler requests a fresh read through `self.wanted`.
+            // or the scheduler requests a fresh read.
             if let Some(change) = change {
                 tokio::select! {
                     biased;
                     () = change => {}
-                    () = self.wanted.notified() => {}
+                    () = self.read_requested.notified() => {}
                 }
             }
         }
     }
 
     /// Returns the newer of the stored pause record and the one that this replica remembers.
-    pub(super) fn latest_pause(&self, stored: JobRequest) -> JobRequest {
+    pub(super) fn merge_known_pause(&self, stored: JobRequest) -> JobRequest {
         self.pause.lock().merge(stored, self.locker.unix_ms())
     }
 
     /// Returns the stored trigger, unless this replica remembers that it was started or withdrawn.
-    pub(super) fn latest_trigger(&self, stored: JobRequest) -> JobRequest {
+    pub(super) fn merge_known_trigger(&self, stored: JobRequest) -> JobRequest {
         self.trigger.lock().merge(stored, self.locker.unix_ms())
     }
 
@@ -114,11 +109,21 @@ impl Monitor {
         let is_met = |polled: &Polled| {
             let is_recent = polled.started > since;
             if !is_recent {
-                self.wanted.notify_one();
+                self.read_requested.notify_one();
             }
             is_recent && condition(polled)
         };
         polled.wait_for(is_met).await.ok();
+    }
+
+    async fn restore_trigger(&self, trigger: JobRequest) {
+        let action = if trigger.is_withdrawn() { "cancellation" } else { "start" };
+        self.restore(RecordKind::Trigger, trigger, &format!("{action} of a requested run")).await;
+    }
+
+    async fn restore_pause(&self, pause: JobRequest) {
+        let action = if pause.is_open() { "pause" } else { "resumption" };
+        self.restore(RecordKind::Pause, pause, action).await;
     }
 
     /// Keeps the revision, so that the write cannot replace a later update. The next poll retries.

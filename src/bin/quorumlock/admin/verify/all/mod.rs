@@ -78,35 +78,34 @@ pub(super) async fn verify(fleet: &Fleet, verify: &Verify) -> Result<End, Failur
 /// up and reports.
 ///
 /// `chaos::run_until` exercises the recipes and records a history for the checker. `Workload`
-/// contends for plain locks, as it does without `--all`. `operator` is a connected client, which
+/// contends for plain locks, as it does without `--all`. `admin_client` is connected, and
 /// joins the plain workload, observes the nodes and cleans up.
-async fn test(fleet: &Fleet, verify: &Verify, operator: &Locker) -> Result<End, Failure> {
+async fn test(fleet: &Fleet, verify: &Verify, admin_client: &Locker) -> Result<End, Failure> {
     // 1. Report a bad path or bad settings before the test starts.
     let plot = verify.plot.as_deref().map(create_plot).transpose()?;
     // Create a builder for each recipe client now, because launching a client cannot return an error.
     let builders: Result<Vec<_>, _> = (0..verify.clients).map(|_| fleet.builder()).collect();
     let builders = RefCell::new(builders?);
-    let prefix = scratch_prefix(operator).await;
+    let prefix = scratch_prefix(admin_client).await;
     let plan = plan(verify, &prefix);
-    let profile = Profile::new("quorumlock verify", operator.nodes().len(), verify.ttl);
+    let profile = Profile::new("quorumlock verify", admin_client.nodes().len(), verify.ttl);
     // SIGHUP also ends the test, so that closing the terminal still removes the test's jobs.
     let mut signals = Signals::listen()?.with_hangup()?;
 
     // 2. Set up both workloads, so that they report to the same observer.
-    let observer = Rc::new(Observer::new(operator));
+    let observer = Rc::new(Observer::new(admin_client));
     let launcher = InProcess::new(|| builders.borrow_mut().pop().unwrap_or_else(Locker::builder));
     let observed_launcher = Monitor { launcher, observer: Rc::clone(&observer) };
     let workload = Workload::new(&observer, &prefix, PACE);
 
-    // 3. Define the run. When the plain workload ends, it stores the test's length in `elapsed` for
-    //    the report, and notifies `test_ended`.
+    // 3. Define the run. The plain workload determines when the test ends.
     announce(verify.duration);
-    let elapsed = Cell::default();
+    let test_duration = Cell::default();
     let test_ended = Notify::new();
     let run_plain_workload = async {
-        let contend = Box::pin(workload.run(slice::from_ref(operator), fleet, verify.ttl));
-        run_observed(contend, &observer, operator, verify.duration, &mut signals).await;
-        elapsed.set(observer.now());
+        let contend = Box::pin(workload.run(slice::from_ref(admin_client), fleet, verify.ttl));
+        run_observed(contend, &observer, admin_client, verify.duration, &mut signals).await;
+        test_duration.set(observer.now());
         test_ended.notify_one();
     };
     let run_and_clean_up = async {
@@ -114,7 +113,7 @@ async fn test(fleet: &Fleet, verify: &Verify, operator: &Locker) -> Result<End, 
         let history =
             chaos::run_until(profile, &observed_launcher, &plan, run_plain_workload).await;
         workload.shut_down().await;
-        let is_clean = cleanup::remove_leftovers(operator, &history).await;
+        let is_clean = cleanup::remove_leftovers(admin_client, &history).await;
         (history, is_clean)
     };
 
@@ -133,7 +132,7 @@ async fn test(fleet: &Fleet, verify: &Verify, operator: &Locker) -> Result<End, 
     }
 
     // 5. Check the history and the observations, and print the report.
-    conclude(verify, &history, &observer.seen.take(), elapsed.get(), plot)
+    conclude(verify, &history, &observer.seen.take(), test_duration.get(), plot)
 }
 
 fn create_plot(path: &Path) -> Result<(&Path, File), Failure> {

@@ -13,6 +13,15 @@ use crate::{
     types::OwnerId,
 };
 
+/// One run of `fleet admit`.
+#[derive(Clone, Copy)]
+pub(crate) struct AdmitCommand {
+    /// The random ID in the command's announcements.
+    pub(crate) id: OwnerId,
+    /// Orders the command after every earlier one.
+    pub(crate) number: u64,
+}
+
 impl Fleet {
     /// Returns the node's marker after a client's next step, or `None` if it was not inspected.
     fn next_marker(
@@ -45,8 +54,7 @@ impl Fleet {
         Ok(marker.map(|marker| marker.with_announcement(view.requested_ms, command)))
     }
 
-    /// Returns the marker with which `fleet admit` admits a node after its wait. `clearing` is the sequence
-    /// number of this `command`.
+    /// Returns the marker with which `fleet admit` admits a node after its wait.
     ///
     /// Returns `None` if the marker's ID or announcement has changed during the wait: the node may have lost
     /// data, or another command has taken over.
@@ -58,13 +66,12 @@ impl Fleet {
         view: &FleetView,
         at: &At,
         id_before_wait: &str,
-        command: OwnerId,
-        clearing: u64,
+        command: AdmitCommand,
     ) -> Result<Option<Marker>, Refusal> {
         // Start from the marker that a client would write or keep now, rather than from the stored one.
         // If the node needs a new quarantine, that marker has a new ID.
         let Some(marker) = self.next_marker(index, view, at)? else { return Ok(None) };
-        let is_still_announced = marker.id == id_before_wait && marker.is_announced_by(command);
+        let is_still_announced = marker.id == id_before_wait && marker.is_announced_by(command.id);
         if !is_still_announced {
             return Ok(None);
         }
@@ -84,14 +91,15 @@ impl Fleet {
             ..marker.without_quarantine_lines()
         };
 
-        // Lower the recorded TTLs to the one that this command has waited out, and record which command did so.
+        // Lower the recorded TTLs to the one that this command has waited out. Clients remember the longer
+        // TTLs until they read a marker with a higher admit number.
         let lowered = with_ttls_lowered_to(marker, view.requested_ms);
-        Ok(Some(lowered.with_ttls_cleared(clearing)))
+        Ok(Some(lowered.with_admit_number(command.number)))
     }
 
     /// Returns a number above that of every earlier `fleet admit`. It follows the clock, because the
     /// nodes may have lost the earlier numbers.
-    pub(crate) fn next_clearing(&self, view: &FleetView, unix_ms: u64) -> u64 {
+    pub(crate) fn next_admit_number(&self, view: &FleetView, unix_ms: u64) -> u64 {
         let latest = self.markers(view).filter_map(Marker::ttls_cleared).max();
         let infos = view.nodes.iter().flatten().map(|observed| &observed.info);
         by_clock(unix_ms, infos).max(latest.unwrap_or(0).saturating_add(1))

@@ -1,15 +1,16 @@
 //! Decides how a ticket is presented to a node.
 //!
-//! The driver's copy of the node's lineage may be older than the ticket, so it never ends one. Every
-//! request goes to the node, which first checks the marker ID that the lineage was read with.
+//! A *detached lock* has no holder. Its key has the value `<ticket ID>@detached lock`, and a client
+//! *resumes* it by presenting the *ticket* with that ID. `tickets.lua` describes the ID and the swaps.
+//! The undo of a failed attempt stays pending like a release.
 //!
-//! A detached lock is a lock key with the value `<ticket ID>@detached lock`; `tickets.lua`
-//! describes the ID and the swaps. The undo of a failed attempt stays pending like a release.
+//! A node's *marker* records its admission to vote. The start of the marker's ID is the *lineage*, which
+//! identifies a period in which the node has lost no data. A ticket records the lineage of each node that
+//! confirmed the ticket within the validity of its vote. A node may only resume the ticket while it still
+//! has that lineage.
 //!
-//! A *lineage* is the start of a marker ID, and identifies a period in which the node has lost
-//! nothing. Only the addition of the mirror and a restart that `trust_durability` covers continue
-//! it under a new ID. A ticket records the lineage of each node that confirmed it within the
-//! validity of its vote, and is resumed only under a marker of that lineage.
+//! A new marker ID continues the lineage in only two cases: a restart that `trust_durability` covers,
+//! and the addition of the *mirror*, the hash from which evicted locks are restored.
 //!
 //! If a holder finds a detached lock in place of its own key, that lock can only be a leftover,
 //! because the holder has a quorum. An extension therefore treats it as a missing key, and the
@@ -32,8 +33,8 @@ pub(super) struct Tickets {
 impl Tickets {
     /// Returns the operation to send for `requested`, which is unchanged unless it resumes a ticket.
     ///
-    /// A ticket of another lineage gets an ID that the node will not find. Resuming fails if other clients
-    /// use the *mirror*, the hash from which evicted locks are restored, and this client may not access it.
+    /// If the ticket is of another lineage, the result is a request that cannot resume it. Fails if other
+    /// clients use the mirror, and this client may not access it.
     pub(super) fn operation_to_send(
         &self,
         requested: &Operation,
@@ -54,8 +55,10 @@ impl Tickets {
         }
 
         // A node with another lineage may have restored a used ticket from a snapshot, so it must not resume
-        // this one. The request is still sent, because only the node can detect that `self.lineage` is
-        // outdated. If it is current, the node reports the ticket as missing.
+        // this one. But failing here could reject a valid ticket, because `self.lineage` may be outdated.
+        // So send a request that cannot match, to have the node check the marker ID that accompanies it:
+        // - If that ID is outdated, the node refuses the request, and the driver reads the new lineage.
+        // - If it is current, the node reports the ticket as missing, which is then the right answer.
         if self.lineage != Some(*lineage) {
             *owner = with_unissued_ticket(*owner);
         }

@@ -19,7 +19,7 @@ use crate::{
         admit::{AdmitError, FleetAdmission},
         interface::RecordKind,
         redis::{
-            admission::{At, Fleet, FleetView, Observation},
+            admission::{At, Fleet, FleetView, Observation, by_operator::AdmitCommand},
             protocol::{Marker, Node, admin::Admin},
             transport::reply::is_transient,
         },
@@ -45,7 +45,7 @@ struct Nodes<N> {
     clock: Clock,
     random: RandomSource,
     /// Identifies this command in its announcements.
-    command: OwnerId,
+    command_id: OwnerId,
 }
 
 /// The connections to the reachable nodes, with their indexes.
@@ -78,8 +78,8 @@ pub(crate) async fn prepare<N: Node + Admin>(
     // Holders only report TTLs above the default.
     let ttl = Duration::from_millis(millis(ttl)).max(DEFAULT_TTL);
     let fleet = Fleet { is_new: false, is_existing: true, makes_wait: true, ..fleet };
-    let command = OwnerId::drawn_from(&random);
-    let nodes = Nodes { all, fleet, ttl, clock, random, command };
+    let command_id = OwnerId::drawn_from(&random);
+    let nodes = Nodes { all, fleet, ttl, clock, random, command_id };
 
     let Checked { unreachable, unmirrored_for } = nodes.check().await?;
     let wait = nodes.wait(unmirrored_for);
@@ -105,7 +105,7 @@ impl<N: Node + Admin> Nodes<N> {
 
         let mut unmirrored_for = Duration::ZERO;
         for (index, server) in &servers {
-            let marker = self.fleet.announcement(*index, &view, &at, self.command);
+            let marker = self.fleet.announcement(*index, &view, &at, self.command_id);
             if let Some(marker) = marker.map_err(|refusal| failed(server.node, refusal))? {
                 unmirrored_for = unmirrored_for.max(marker.unmirrored_for());
             }
@@ -126,10 +126,11 @@ impl<N: Node + Admin> Nodes<N> {
         let mut unmirrored_for = Duration::ZERO;
         for (index, server) in &servers {
             let announcement = |view: &FleetView, at: &At| {
-                let marker = self.fleet.announcement(*index, view, at, self.command);
+                let marker = self.fleet.announcement(*index, view, at, self.command_id);
                 Ok(marker.map_err(|refusal| failed(server.node, refusal))?)
             };
-            let marker = self.replace(&servers, *index, server, announcement).await?;
+            let marker =
+                self.inspect_and_replace_marker(&servers, *index, server, announcement).await?;
             unmirrored_for = unmirrored_for.max(marker.unmirrored_for());
             marker_ids.push((*index, marker.id));
         }
@@ -147,33 +148,23 @@ impl<N: Node + Admin> Nodes<N> {
         // `view` has the state of each reachable node, and `at` has the current time and an ID for a
         // new marker.
         let (view, at) = self.inspect(&servers).await?;
-        // The new markers store this number, which orders this command after every earlier `fleet admit`.
-        let clearing = self.fleet.next_clearing(&view, at.unix_ms);
+        let number = self.fleet.next_admit_number(&view, at.unix_ms);
+        let command = AdmitCommand { id: self.command_id, number };
 
         // Check every node before admitting any.
         let mut checked = Vec::new();
         for (index, id_before_wait) in announced {
-            let node = match self.all.get(index) {
-                Some(node) => node.name().clone(),
-                None => NodeName::new(""),
-            };
+            let node = self.name_of(index);
             let Some((_, server)) = servers.iter().find(|(other, _)| *other == index) else {
                 // The node has become unreachable, so its marker cannot be checked.
                 return Err(AdmitError::Changed { node });
             };
 
             // Computes the marker that admits this node, or `None` if its marker was replaced since step 2.
-            // It runs here as a check, and again for the write. It fails if a holder has reported a long TTL.
+            // It runs here as a check, and again for the write.
             let new_marker = move |view: &FleetView, at: &At| -> Result<_, AdmitError> {
-                self.check_holders(view)?;
-                let marker = self.fleet.cleared_marker(
-                    index,
-                    view,
-                    at,
-                    &id_before_wait,
-                    self.command,
-                    clearing,
-                );
+                self.check_no_long_ttl_reported(view)?;
+                let marker = self.fleet.cleared_marker(index, view, at, &id_before_wait, command);
                 Ok(marker.map_err(|refusal| failed(server.node, refusal))?)
             };
 
@@ -185,15 +176,21 @@ impl<N: Node + Admin> Nodes<N> {
             checked.push((index, server, new_marker));
         }
 
-        // `replace` inspects the nodes again, and computes the marker to write from that inspection.
         for (index, server, new_marker) in checked {
-            self.replace(&servers, index, server, new_marker).await?;
+            self.inspect_and_replace_marker(&servers, index, server, new_marker).await?;
         }
         Ok(())
     }
 
+    fn name_of(&self, index: usize) -> NodeName {
+        match self.all.get(index) {
+            Some(node) => node.name().clone(),
+            None => NodeName::new(""),
+        }
+    }
+
     /// Replaces one node's marker, based on a new inspection of all nodes. Returns the new marker.
-    async fn replace(
+    async fn inspect_and_replace_marker(
         &self,
         servers: &Servers<'_, N>,
         index: usize,
@@ -271,7 +268,7 @@ impl<N: Node + Admin> Nodes<N> {
     }
 
     /// Fails if a client has reported that it holds a lock that outlasts the wait.
-    fn check_holders(&self, view: &FleetView) -> Result<(), AdmitError> {
+    fn check_no_long_ttl_reported(&self, view: &FleetView) -> Result<(), AdmitError> {
         let markers = view.nodes.iter().flatten().filter_map(|observed| observed.marker.as_ref());
         let ttl = Duration::from_millis(markers.filter_map(Marker::held_ttl_ms).max().unwrap_or(0));
         if ttl > self.ttl { Err(AdmitError::Held { lock: None, ttl }) } else { Ok(()) }

@@ -88,21 +88,24 @@ async fn acquire_admitted(
         None
     };
 
-    repeat(quorum, key, is_fenced, &params, called, since).await
+    repeat(&Acquisition { quorum, key, is_fenced, params: &params, called, since }).await
+}
+
+/// The arguments that all attempts of one waiting acquisition share.
+struct Acquisition<'a> {
+    quorum: &'a Arc<Quorum>,
+    key: &'a Key,
+    is_fenced: bool,
+    params: &'a LockParams,
+    /// The start of the acquisition on the client's clock.
+    called: Moment,
+    /// The same time on the nodes' clocks.
+    since: u64,
 }
 
 /// Repeats attempts, with a backoff, until one succeeds, an error is final, or `params.wait` has elapsed.
-///
-/// `called` is the start of the acquisition on the client's clock, and `since` is the same time on the nodes'
-/// clocks.
-async fn repeat(
-    quorum: &Arc<Quorum>,
-    key: &Key,
-    is_fenced: bool,
-    params: &LockParams,
-    called: Moment,
-    since: u64,
-) -> Result<Granted, AcquireError> {
+async fn repeat(acquisition: &Acquisition<'_>) -> Result<Granted, AcquireError> {
+    let Acquisition { quorum, key, params, called, .. } = *acquisition;
     let mut attempts: u32 = 0;
     // This grows after an attempt in which a node timed out.
     let mut node_timeout = params.node_timeout;
@@ -134,19 +137,9 @@ async fn repeat(
         // this one waited.
         quorum.headroom.check(params).map_err(|cause| refused(quorum, cause))?;
 
-        // 2. Make an attempt. Report an overload instead if there is no permit, or if an attempt is
-        //    futile because the nodes are busy and too few of them vote.
-        let result = if permit.is_none() || quorum.is_futile() {
-            Err(quorum.closed().unwrap_or_else(|| overloaded(quorum, key, called)))
-        } else if params.may_queue {
-            let wait = Wait { end, node_timeout, permit: &mut permit };
-            attempt_as_waiter(quorum, key, is_fenced, params, since, wait).await
-        } else {
-            // This caller waits for an outage to end, but not for a holder.
-            let once = without_wait(params, node_timeout.min(left));
-            Box::pin(try_acquire(quorum, key, is_fenced, &once, since)).await
-        };
-        let mut error = match result {
+        // 2. Make an attempt.
+        let wait = Wait { end, node_timeout, permit: &mut permit };
+        let mut error = match attempt_unless_overloaded(acquisition, wait, left).await {
             Ok(granted) => {
                 note_success(quorum, key, attempts);
                 return Ok(granted);
@@ -169,19 +162,43 @@ async fn repeat(
         }
         warn_of_outage(quorum, &error, waited);
 
-        // 4. Back off. Keeping the permit meanwhile limits the rate of retries during an overload. A
-        //    polling waiter returns it first, so that it does not delay the acquisition of other locks.
+        // 4. Back off.
         is_polling = quorum.has_raw_keys() && error.is_contended();
         if is_polling {
-            permit = None;
+            // Return the permit first, so that polling does not delay the acquisition of other locks.
+            drop(permit);
+            sleep(RAW_POLL.random_delay(attempts, &quorum.random).min(left)).await;
+        } else {
+            // Keeping the permit during the sleep limits the rate of retries in an overload.
+            sleep(RETRY.random_delay(attempts, &quorum.random).min(left)).await;
+            drop(permit);
         }
-        let backoff = if is_polling { RAW_POLL } else { RETRY };
-        sleep(backoff.random_delay(attempts, &quorum.random).min(left)).await;
-        drop(permit);
 
         // 5. If the attempt failed because nodes refuse writes, wait for them to recover.
         wait_until_writable(quorum, key, &error, called, end).await;
     }
+}
+
+/// Makes one attempt of an acquisition whose wait has the time `left`.
+///
+/// Reports an overload instead if `wait` has no permit, or if an attempt is futile because the nodes are busy
+/// and too few of them vote.
+async fn attempt_unless_overloaded<'q>(
+    acquisition: &Acquisition<'q>,
+    wait: Wait<'_, 'q>,
+    left: Duration,
+) -> Result<Granted, AcquireError> {
+    let Acquisition { quorum, key, is_fenced, params, called, since } = *acquisition;
+    if wait.permit.is_none() || quorum.is_futile() {
+        return Err(quorum.closed().unwrap_or_else(|| overloaded(quorum, key, called)));
+    }
+    if params.may_queue {
+        return attempt_as_waiter(quorum, key, is_fenced, params, since, wait).await;
+    }
+
+    // This caller waits for an outage to end, but not for a holder.
+    let once = without_wait(params, wait.node_timeout.min(left));
+    Box::pin(try_acquire(quorum, key, is_fenced, &once, since)).await
 }
 
 /// Returns one attempt of a caller that waits for the holder. It queues on the nodes for the rest of the
@@ -198,17 +215,21 @@ fn attempt_as_waiter<'a, 'q>(
 ) -> BoxFuture<'a, Result<Granted, AcquireError>> {
     let must_poll = quorum.has_raw_keys();
     if must_poll {
-        let limit = wait.node_timeout.min(wait.end.saturating_duration_since(Instant::now()));
-        return Box::pin(poll(quorum, key, is_fenced, params, since, limit));
+        let min_timeout = wait.node_timeout.min(wait.end.saturating_duration_since(Instant::now()));
+        return Box::pin(poll(quorum, key, is_fenced, params, since, min_timeout));
     }
 
     let mode = if Instant::now() < wait.end { Mode::Wait(wait) } else { Mode::Once };
     Box::pin(attempt(quorum, key, is_fenced, params, since, mode))
 }
 
-/// Returns the parameters of a single attempt. `limit` replaces the configured node timeout if it is longer.
-fn without_wait(params: &LockParams, limit: Duration) -> LockParams {
-    LockParams { wait: Duration::ZERO, node_timeout: limit.max(params.node_timeout), ..*params }
+/// Returns the parameters of a single attempt. `min_timeout` replaces the configured node timeout if it is longer.
+fn without_wait(params: &LockParams, min_timeout: Duration) -> LockParams {
+    LockParams {
+        wait: Duration::ZERO,
+        node_timeout: min_timeout.max(params.node_timeout),
+        ..*params
+    }
 }
 
 fn note_success(quorum: &Quorum, key: &Key, attempts: u32) {
@@ -272,16 +293,16 @@ fn warn_of_outage(quorum: &Quorum, error: &AcquireError, waited: Duration) {
     }
 }
 
-/// Makes one attempt for a waiter on a raw key. `limit` replaces the configured node timeout if it is longer.
+/// Makes one attempt for a waiter on a raw key. `min_timeout` replaces the configured node timeout if it is longer.
 async fn poll(
     quorum: &Arc<Quorum>,
     key: &Key,
     is_fenced: bool,
     params: &LockParams,
     since: u64,
-    limit: Duration,
+    min_timeout: Duration,
 ) -> Result<Granted, AcquireError> {
-    let patient = LockParams { node_timeout: limit.max(params.node_timeout), ..*params };
+    let patient = LockParams { node_timeout: min_timeout.max(params.node_timeout), ..*params };
     attempt(quorum, key, is_fenced, &patient, since, Mode::Once).await
 }
 

@@ -21,7 +21,7 @@ impl<N: Node> Worker<N> {
 
     /// Handles a finished admission `step`, such as an inspection or a marker write, and starts the next one.
     /// A timeout or disconnection replaces the connection instead.
-    pub(super) fn proceed(&mut self, step: Step) {
+    pub(super) fn step_finished(&mut self, step: Step) {
         let Connection::Open { link, .. } = &self.connection else { return };
         match step {
             Step::Inspected(Err(NodeFailure::Timeout { .. }))

@@ -155,7 +155,8 @@ impl Marker {
         self.with_held_ttl_ms(Some(ttl_ms)).with(Line::Announcement, Some(command))
     }
 
-    pub(crate) fn with_ttls_cleared(self, number: u64) -> Self {
+    /// Writes [`Line::TtlsCleared`], the sequence number of the latest `fleet admit`.
+    pub(crate) fn with_admit_number(self, number: u64) -> Self {
         self.with(Line::TtlsCleared, Some(number))
     }
 

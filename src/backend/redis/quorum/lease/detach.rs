@@ -155,7 +155,7 @@ impl Lease {
         state.start_detaching();
 
         let votes = &mut state.claim.votes;
-        votes.take();
+        votes.process_replies();
         let until = (0..votes.len()).map(|index| votes.until(index)).collect();
         Ok(FinalVotes { quorum, owner: state.claim.owner(), until })
     }

@@ -271,5 +271,5 @@ fn admit_lines_extend_those_of_0_1_3() {
     assert_eq!(objection.to_string(), format!("{reset}\nheld_ttl_ms: 70000"));
 
     let admitted = Marker { id: cleared.id, ..announced }.with_held_ttl_ms(None);
-    assert_eq!(admitted.with_ttls_cleared(406_147_281_586_176).to_string(), V0_1_3_CLEARED);
+    assert_eq!(admitted.with_admit_number(406_147_281_586_176).to_string(), V0_1_3_CLEARED);
 }

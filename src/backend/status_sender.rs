@@ -13,6 +13,7 @@ use crate::{runtime::watch, types::NodeName};
 #[derive(Debug)]
 pub(crate) struct StatusSender {
     name: NodeName,
+    pub(super) in_flight: Arc<InFlight>,
     snapshot: watch::Sender<Snapshot>,
 }
 
@@ -25,7 +26,7 @@ impl StatusSender {
     ) -> (Self, StatusReceiver) {
         let (sender, snapshot) = watch::channel(Snapshot::new());
         (
-            Self { name: name.clone(), snapshot: sender },
+            Self { name: name.clone(), in_flight: Arc::clone(&in_flight), snapshot: sender },
             StatusReceiver { name, in_flight, max_in_flight, pending_count, snapshot },
         )
     }

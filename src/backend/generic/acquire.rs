@@ -250,6 +250,7 @@ impl Session {
         time_left: Duration,
     ) -> Result<Attempt, NodeFailure> {
         self.check_prepared().await?;
+        self.renewals.headroom.check(params)?;
         if self.is_backlogged.load(Ordering::Relaxed) {
             let node = self.calls.node();
             tracing::debug!(%node, lock = claim.0.name(), "overdue renewals block new locks");
@@ -282,7 +283,13 @@ impl Session {
             request.attempt(&mut *tracked.lock().await?).await
         };
         let max_wait_for_slot = time_left.max(reply_timeout);
-        self.calls.run(Class::Acquire, max_wait_for_slot, attempt).await
+        let result = self.calls.run(Class::Acquire, max_wait_for_slot, attempt).await;
+
+        // If the attempt got no slot because of the renewals, report that cause.
+        if let Err(NodeFailure::Overloaded { .. }) = result {
+            return self.renewals.headroom.check(&params).and(result);
+        }
+        result
     }
 
     fn attempt_failed(&self, lock: &str, cause: NodeFailure) -> AcquireError {

@@ -1,10 +1,15 @@
 //! Sends and retries releases.
 
+use std::sync::atomic::Ordering;
+
 use super::{REPLY_TIMEOUT, RETRY_RELEASE, Worker, limits};
 use crate::{
-    backend::redis::{
-        driver::{Release, ReplyTo, connection::Connection, in_flight::Call},
-        protocol::{Node, Operation},
+    backend::{
+        capacity::Class,
+        redis::{
+            driver::{Release, ReplyTo, connection::Connection, in_flight::Call},
+            protocol::{Node, Operation},
+        },
     },
     runtime::due_after,
     types::{Answer, NodeFailure, Outcome, OwnerId, millis},
@@ -36,12 +41,19 @@ impl<N: Node> Worker<N> {
 
     /// Sends queued releases while the node is available, up to the in-flight limit.
     pub(super) fn send_releases(&mut self) {
-        while self.connection.unavailable().is_none()
-            && self.calls.releases() < self.common.max_in_flight
+        while self.connection.unavailable().is_none() && self.calls.releases() < self.max_releases()
         {
             let Some(owner) = self.pending_releases.next() else { break };
             self.send_release(owner);
         }
+    }
+
+    /// The limit on releases in flight. It is lower while many renewals are in flight, because a
+    /// burst of releases would take most of a saturated node's capacity from them.
+    fn max_releases(&self) -> usize {
+        let quarter = self.common.max_in_flight.div_ceil(4);
+        let renewals = self.status_sender.in_flight.counter(Class::Renewal).load(Ordering::Relaxed);
+        if renewals > quarter { quarter } else { self.common.max_in_flight }
     }
 
     pub(super) fn send_release(&mut self, owner: OwnerId) {

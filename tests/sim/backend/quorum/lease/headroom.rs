@@ -75,3 +75,19 @@ async fn throttled_waiters_stop_at_the_limit_and_continue_after_releases() {
     drop(guards);
     assert!(timeout(TTL, waiters.next()).await.unwrap().is_some());
 }
+
+#[tokio::test(start_paused = true)]
+async fn burst_of_releases_yields_to_backlogged_renewals() {
+    let cluster = SimCluster::new(1);
+    let client = cluster.client();
+    let (locker, mut guards) = take_all(&client).await;
+    client.set_link(0, LinkFaults::latency(20, 20));
+    sleep(TTL * 2 + MS(1)).await;
+
+    // The first round trip carries two releases instead of eight.
+    guards.truncate(guards.len() - 20);
+    sleep(MS(45)).await;
+    assert_eq!(locker.nodes()[0].owed_releases, 18);
+    sleep(TTL).await;
+    assert_eq!(locker.nodes()[0].owed_releases, 0);
+}

@@ -63,7 +63,8 @@ struct Request {
 impl Session {
     /// Ends the lease, and swaps its entry for a detached lock within the remaining validity.
     ///
-    /// Returns the ticket with which another process can resume the lock during `keep_for`.
+    /// Returns the ticket with which another process can resume the lock during `keep_for`. The
+    /// lease's *claim*, which releases the entry after a failure, ends only once the swap succeeds.
     pub(super) async fn detach(
         &self,
         lease: &Lease,
@@ -73,6 +74,7 @@ impl Session {
         let id = TicketId::new(OwnerId::of_bits(self.claims.random.bits()));
         let now = self.calls.clock.now();
         let validity = lease.remaining();
+        let valid_until = now.plus(validity);
         let was_valid = lease.end();
         if !was_valid {
             return Err(DetachError::Lost);
@@ -96,7 +98,7 @@ impl Session {
             let lock = store.get(&claim.key).await?;
             // The read counts only within the validity. After that, another client may have held
             // the lock, and the store may have lost that client's writes.
-            let is_timely = store.calls.clock.now() < now.plus(validity);
+            let is_timely = store.calls.clock.now() < valid_until;
             match lock {
                 Some(lock) if is_timely && lock.version == written.version => Ok(Some(lock.epoch)),
                 Some(_) | None => Ok(None),
@@ -112,7 +114,7 @@ impl Session {
             Err(failure) => return Err(DetachError::Unconfirmed(self.calls.report(Err(failure)))),
         };
 
-        // End the claim without a release. If it has already ended, a shutdown may be releasing the
+        // End the claim without a release. If a shutdown has ended it first, that may be releasing the
         // detached lock.
         let is_ended_by_this_call = lease.claim.0.mark_ended();
         if !is_ended_by_this_call {

@@ -56,6 +56,7 @@ const MAX_YOUNG_SERVER_WAIT: Duration = Duration::from_secs(12);
 const ERROR_GRACE: Duration = Duration::from_millis(50);
 
 /// Waits until all nodes are connected, or a quorum has been connected for [`GRACE`].
+/// While too few nodes vote, also waits for those that are about to, as [`QuorumWait::deadline`] decides.
 ///
 /// Fails if a node is *unfit* (misconfigured), or no quorum connects within `timeout`. The wait can exceed
 /// `timeout` if the quorum depends on a young server.

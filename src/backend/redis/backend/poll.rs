@@ -70,9 +70,9 @@ impl Quorum {
         let mut has_replied = vec![false; self.drivers.len()];
         let mut by_key = vec![Values::new(); read.keys.len()];
         loop {
-            let has_enough_replies =
-                proves_absence(&has_replied, &self.registry.admissions(), since_ms);
-            let deadline = if has_enough_replies { normal_end } else { extended_end };
+            let may_miss_record =
+                !proves_absence(&has_replied, &self.registry.admissions(), since_ms);
+            let deadline = if may_miss_record { extended_end } else { normal_end };
             let Ok(Some((index, reply))) = timeout_at(deadline, pending.next()).await else {
                 // The deadline has passed, or no read is pending.
                 break;

@@ -1,6 +1,6 @@
 //! Decides how a ticket is presented to a node.
 //!
-//! A *detached lock* has no holder. Its key has the value `<ticket ID>@detached lock`, and a client
+//! A *detached lock* is held by no client. Its key has the value `<ticket ID>@detached lock`, and a client
 //! *resumes* it by presenting the *ticket* with that ID. `tickets.lua` describes the ID and the swaps.
 //! The undo of a failed attempt stays pending like a release.
 //!

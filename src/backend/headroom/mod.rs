@@ -9,8 +9,9 @@
 //! | Open | Proceed | Renewals fill the window, and their [`load`] is too high |
 //! | Full | Wait or fail | The load is no longer too high |
 //!
-//! Each acquisition runs in [`Headroom::admit`]. Any number can pass that check together, so the
-//! backend repeats the [`check`](Headroom::check) when a request leaves its local queue.
+//! Any number of acquisitions can begin together, so a backend calls [`Headroom::check`] when a
+//! request leaves its local queue. After a refusal, Redis waits in its own retry loop, and the other
+//! backends in [`Headroom::admit`].
 //!
 //! Mutual exclusion does not depend on this module.
 
@@ -150,8 +151,7 @@ impl Headroom {
                 },
             };
 
-            // Boxed, because every acquisition would otherwise pay for the size of this future.
-            let may_retry = is_refusal(&error) && Box::pin(self.opens_by(lock, deadline)).await;
+            let may_retry = is_refusal(&error) && self.opens_by(lock, deadline).await;
             let now = self.clock.now();
             if !may_retry {
                 return Err(error.waited(now.since(called)));
@@ -161,7 +161,7 @@ impl Headroom {
     }
 
     /// Waits for room. Returns `false` if the `deadline` comes first.
-    async fn opens_by(&self, lock: &str, deadline: Moment) -> bool {
+    pub(crate) async fn opens_by(&self, lock: &str, deadline: Moment) -> bool {
         tracing::debug!(lock, "acquisition deferred by the renewal load");
         let left = deadline.since(self.clock.now());
         if left.is_zero() {
@@ -171,7 +171,8 @@ impl Headroom {
         }
 
         let mut state = self.state.subscribe();
-        timeout(left, state.wait_for(|state| *state == State::Open)).await.is_ok()
+        // Boxed, because every acquisition would otherwise pay for the size of this future.
+        Box::pin(timeout(left, state.wait_for(|state| *state == State::Open))).await.is_ok()
     }
 }
 

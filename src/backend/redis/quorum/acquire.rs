@@ -48,31 +48,18 @@ const WARN_AFTER: Duration = Duration::from_secs(1);
 ///
 /// On failure or cancellation, any keys that it has set or may still set are released in the
 /// background.
-pub(crate) fn acquire(
+pub(crate) async fn acquire(
     quorum: &Arc<Quorum>,
     key: &Key,
     is_fenced: bool,
     params: &LockParams,
-) -> impl Future<Output = Result<Granted, AcquireError>> {
-    let acquire = move |params| acquire_admitted(quorum, key, is_fenced, params);
-    quorum.headroom.admit(key.as_str(), *params, |cause| refused(quorum, cause), acquire)
-}
-
-/// Makes a non-waiting acquisition if `params.wait` is zero, and otherwise repeats attempts.
-///
-/// *Admitted* means that [`acquire`] has checked that the client has the capacity to renew another lock.
-async fn acquire_admitted(
-    quorum: &Arc<Quorum>,
-    key: &Key,
-    is_fenced: bool,
-    params: LockParams,
 ) -> Result<Granted, AcquireError> {
     let called = quorum.clock.now();
     // The same instant on the nodes' clocks, which determines the caller's position in their queues.
     let since = quorum.registry.time();
     quorum.registry.warn_of_long_ttl(params.ttl);
     if params.wait.is_zero() {
-        return Box::pin(try_acquire(quorum, key, is_fenced, &params, since)).await;
+        return Box::pin(try_acquire(quorum, key, is_fenced, params, since)).await;
     }
 
     // Only a limited number of this client's tasks wait on the nodes for one lock. The others wait here
@@ -82,13 +69,17 @@ async fn acquire_admitted(
         // Protocol v1 waiters do not queue, so they may need a head start after this client's release.
         quorum.legacy_yield.wait(key).await;
         let turn = queue_entry.turn_within(params.wait).await;
+        if turn.is_none() {
+            // The earlier tasks may be waiting for headroom instead of a holder.
+            quorum.headroom.check(params).map_err(|cause| refused(quorum, cause, called))?;
+        }
         Some(turn.ok_or_else(|| locally_contended(quorum, key, called))?)
     } else {
         // This caller waits for an outage to end, but not for a holder.
         None
     };
 
-    repeat(&Acquisition { quorum, key, is_fenced, params: &params, called, since }).await
+    repeat(&Acquisition { quorum, key, is_fenced, params, called, since }).await
 }
 
 /// The arguments that all attempts of one waiting acquisition share.
@@ -133,9 +124,15 @@ async fn repeat(acquisition: &Acquisition<'_>) -> Result<Granted, AcquireError> 
             // The lock was held at the last attempt, so report contention rather than an overload.
             return Err(quorum.closed().unwrap_or_else(|| locally_contended(quorum, key, called)));
         }
-        // Fail if the client cannot renew another lock. Other calls may have used up that capacity while
-        // this one waited.
-        quorum.headroom.check(params).map_err(|cause| refused(quorum, cause))?;
+
+        // While the client could not renew another lock, wait without the permit, and then start over.
+        if let Err(cause) = quorum.headroom.check(params) {
+            drop(permit);
+            if quorum.headroom.opens_by(key.as_str(), called.plus(params.wait)).await {
+                continue;
+            }
+            return Err(refused(quorum, cause, called));
+        }
 
         // 2. Make an attempt.
         let wait = Wait { end, node_timeout, permit: &mut permit };
@@ -315,10 +312,14 @@ async fn try_acquire(
     since: u64,
 ) -> Result<Granted, AcquireError> {
     let queue_entry = quorum.throttle.tries.enter(key);
-    let result = match queue_entry.try_turn() {
-        Some(_turn) => attempt(quorum, key, is_fenced, params, since, Mode::Once).await,
-        None => Err(locally_contended(quorum, key, quorum.clock.now())),
+    let result = if let Err(cause) = quorum.headroom.check(params) {
+        Err(refused(quorum, cause, quorum.clock.now()))
+    } else if let Some(_turn) = queue_entry.try_turn() {
+        attempt(quorum, key, is_fenced, params, since, Mode::Once).await
+    } else {
+        Err(locally_contended(quorum, key, quorum.clock.now()))
     };
+
     if result.is_err() {
         // The attempt may have failed without I/O. A caller that retries in a loop must not starve
         // renewal.
@@ -338,9 +339,9 @@ fn locally_contended(quorum: &Quorum, key: &Key, called: Moment) -> AcquireError
 }
 
 /// The error for a lock that the client's renewals leave no room for.
-fn refused(quorum: &Quorum, cause: NodeFailure) -> AcquireError {
+fn refused(quorum: &Quorum, cause: NodeFailure, called: Moment) -> AcquireError {
     let outcomes = vec![NodeOutcome::Failed(cause); quorum.drivers.len()];
-    let attempt = quorum.failed_attempt(&outcomes, quorum.clock.now());
+    let attempt = quorum.failed_attempt(&outcomes, called);
     quorum.closed().unwrap_or(AcquireError::NoQuorum(attempt))
 }
 

@@ -91,3 +91,15 @@ async fn burst_of_releases_yields_to_backlogged_renewals() {
     sleep(TTL).await;
     assert_eq!(locker.nodes()[0].owed_releases, 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn waiters_in_the_local_queue_report_the_load() {
+    let cluster = SimCluster::new(1);
+    let (locker, _guards) = take_all(&cluster.client()).await;
+    let wait = async |index: u64| {
+        let locker = locker.with_options(LockOptions::new().wait_timeout(MS(500 - index)));
+        let error = locker.acquire("x").await.unwrap_err();
+        assert!(error.to_string().contains("renewing this client's"), "{error}");
+    };
+    join_all((0..150).map(wait)).await;
+}

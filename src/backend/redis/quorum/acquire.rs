@@ -26,6 +26,7 @@ use super::{
 };
 use crate::{
     backend::{
+        headroom,
         redis::driver::NodeDriver,
         status::{NodeState, NodeStatus},
     },
@@ -62,24 +63,37 @@ pub(crate) async fn acquire(
         return Box::pin(try_acquire(quorum, key, is_fenced, params, since)).await;
     }
 
-    // Only a limited number of this client's tasks wait on the nodes for one lock. The others wait here
-    // for a turn, which they then keep until this function returns.
-    let queue_entry = quorum.throttle.waiters.enter(key);
-    let _turn = if params.may_queue {
-        // Protocol v1 waiters do not queue, so they may need a head start after this client's release.
-        quorum.legacy_yield.wait(key).await;
-        let turn = queue_entry.turn_within(params.wait).await;
-        if turn.is_none() {
-            // The earlier tasks may be waiting for headroom instead of a holder.
-            quorum.headroom.check(params).map_err(|cause| refused(quorum, cause, called))?;
-        }
-        Some(turn.ok_or_else(|| locally_contended(quorum, key, called))?)
-    } else {
-        // This caller waits for an outage to end, but not for a holder.
-        None
-    };
+    let acquisition = Acquisition { quorum, key, is_fenced, params, called, since };
+    let mut left = params.wait;
+    loop {
+        // Only a limited number of this client's tasks wait on the nodes for one lock. The others wait
+        // here for a turn.
+        let queue_entry = quorum.throttle.waiters.enter(key);
+        let turn = if params.may_queue {
+            // Protocol v1 waiters do not queue, so they may need a head start after this client's release.
+            quorum.legacy_yield.wait(key).await;
+            let turn = queue_entry.turn_within(left).await;
+            Some(turn.ok_or_else(|| locally_contended(quorum, key, called))?)
+        } else {
+            // This caller waits for an outage to end, but not for a holder.
+            None
+        };
 
-    repeat(&Acquisition { quorum, key, is_fenced, params, called, since }).await
+        let refusal = match repeat(&acquisition).await {
+            Err(error) if headroom::is_refusal(&error) => error,
+            result => return result,
+        };
+
+        // The client could not renew another lock. Wait for room without the turn, because some
+        // callers are exempt from that limit.
+        drop(turn);
+        let has_room = quorum.headroom.opens_by(key.as_str(), called.plus(params.wait)).await;
+        let waited = quorum.clock.now().since(called);
+        if !has_room {
+            return Err(refusal.waited(waited));
+        }
+        left = params.wait.saturating_sub(waited);
+    }
 }
 
 /// The arguments that all attempts of one waiting acquisition share.
@@ -124,15 +138,9 @@ async fn repeat(acquisition: &Acquisition<'_>) -> Result<Granted, AcquireError> 
             // The lock was held at the last attempt, so report contention rather than an overload.
             return Err(quorum.closed().unwrap_or_else(|| locally_contended(quorum, key, called)));
         }
-
-        // While the client could not renew another lock, wait without the permit, and then start over.
-        if let Err(cause) = quorum.headroom.check(params) {
-            drop(permit);
-            if quorum.headroom.opens_by(key.as_str(), called.plus(params.wait)).await {
-                continue;
-            }
-            return Err(refused(quorum, cause, called));
-        }
+        // Fail if the client could not renew another lock. Other calls may have used up that capacity
+        // while this one waited.
+        quorum.headroom.check(params).map_err(|cause| refused(quorum, cause, called))?;
 
         // 2. Make an attempt.
         let wait = Wait { end, node_timeout, permit: &mut permit };

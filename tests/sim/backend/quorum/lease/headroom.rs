@@ -93,7 +93,7 @@ async fn burst_of_releases_yields_to_backlogged_renewals() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiters_in_the_local_queue_report_the_load() {
+async fn waiters_for_headroom_report_the_load_and_block_no_exempt_call() {
     let cluster = SimCluster::new(1);
     let (locker, _guards) = take_all(&cluster.client()).await;
     let wait = async |index: u64| {
@@ -101,5 +101,10 @@ async fn waiters_in_the_local_queue_report_the_load() {
         let error = locker.acquire("x").await.unwrap_err();
         assert!(error.to_string().contains("renewing this client's"), "{error}");
     };
-    join_all((0..150).map(wait)).await;
+    let exempt = async {
+        sleep(MS(10)).await;
+        let options = LockOptions::new().without_renewal().wait_timeout(MS(100));
+        drop(locker.with_options(options).acquire("x").await.unwrap());
+    };
+    tokio::join!(join_all((0..150).map(wait)), exempt);
 }

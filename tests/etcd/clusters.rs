@@ -15,9 +15,12 @@ async fn connect_refuses_two_clusters() {
     let slow = Proxy::start(b.port(0));
     slow.delay(MS(20));
     let urls = format!("{},etcd://{}", url_list(&a), slow.addr());
-    // A member that is slow to reply is not compared.
+    // A member that is slow to reply is not compared. A single refusal proves little, because the
+    // replies can also arrive together, so that neither member counts as connected.
     let refusal = async {
         loop {
+            let Err(_) = Locker::open(&urls).await else { continue };
+            let Err(_) = Locker::open(&urls).await else { continue };
             if let Err(error) = Locker::open(&urls).await {
                 break error;
             }

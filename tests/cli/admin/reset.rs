@@ -58,6 +58,18 @@ async fn reset_moves_records_and_tokens_and_retires_the_old_nodes() {
 }
 
 #[tokio::test]
+async fn reset_waits_for_the_longest_old_ttl() {
+    let fleet = Fleet::start(1);
+    let locker = builder(&fleet.urls()).ttl(100 * TTL).new_fleet().connect().await.unwrap();
+    locker.acquire("a").await.unwrap().release().await.unwrap();
+    locker.shutdown().await;
+
+    let reset = builder(&fleet.urls()).prepare_reset(builder(&fleet.urls())).await.unwrap();
+    assert!(reset.wait() >= 100 * TTL);
+    timeout(3 * TTL, reset.apply()).await.unwrap_err();
+}
+
+#[tokio::test]
 async fn reset_adds_nodes_and_clears_the_recorded_ttl() {
     let fleet = Fleet::start(3);
     run_job(&fleet.urls()[..2]).await;

@@ -3,7 +3,7 @@
 use std::{cell::Cell, time::Duration};
 
 use futures::future::join_all;
-use quorumlock::sim::SimCluster;
+use quorumlock::{LockOptions, sim::SimCluster};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
@@ -95,9 +95,11 @@ async fn renewals_precede_a_burst_on_a_store_with_one_writer() {
     let names = |prefix: &str| (0..500).map(|index| format!("{prefix}{index}")).collect::<Vec<_>>();
     let guards = join_all(names("held").iter().map(|name| a.acquire(name))).await;
     model.state().write_time = Some(MS(5));
+    // The limit on renewal load does not delay these locks.
+    let unrenewed = a.with_options(LockOptions::new().without_renewal());
     let burst = async |name: &String| {
         loop {
-            drop(a.acquire(name).await);
+            drop(unrenewed.acquire(name).await);
         }
     };
     let check = async {

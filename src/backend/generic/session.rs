@@ -42,7 +42,7 @@ use crate::{
 
 /// How many renewals queue for each of their slots, and therefore precede an acquisition. That queue
 /// is not ordered by expiry, so a long one would endanger the locks with short TTLs.
-const QUEUED_RENEWALS: usize = 4;
+const QUEUED_RENEWALS: usize = 8;
 /// Acquisitions fail at once if renewals are late, and exceed this multiple of the store's concurrency.
 const MAX_BACKLOG: usize = 16;
 /// How many of a client's tasks read one lock while they wait. The others queue in the client.

@@ -60,12 +60,12 @@ async fn reset_moves_records_and_tokens_and_retires_the_old_nodes() {
 #[tokio::test]
 async fn reset_waits_for_the_longest_old_ttl() {
     let fleet = Fleet::start(1);
-    let locker = builder(&fleet.urls()).ttl(100 * TTL).new_fleet().connect().await.unwrap();
+    let locker = builder(&fleet.urls()).ttl(30 * TTL).new_fleet().connect().await.unwrap();
     locker.acquire("a").await.unwrap().release().await.unwrap();
     locker.shutdown().await;
 
     let reset = builder(&fleet.urls()).prepare_reset(builder(&fleet.urls())).await.unwrap();
-    assert!(reset.wait() >= 100 * TTL);
+    assert!(reset.wait() >= 30 * TTL);
     timeout(3 * TTL, reset.apply()).await.unwrap_err();
 }
 

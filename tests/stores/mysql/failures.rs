@@ -1,5 +1,6 @@
 //! Crashes, failovers, replicas and sessions that block the tables.
 
+use futures::{StreamExt, stream::FuturesUnordered};
 use quorumlock::{
     LockOptions, Locker, NodeState, ResumeError,
     store::{Entry, MySqlStore, Probe, Store, StoreError},
@@ -238,19 +239,24 @@ async fn pool_connection_in_an_open_transaction_grants_nothing() {
 #[tokio::test]
 async fn blocked_writes_end_and_leave_half_of_the_pool_to_the_application() {
     let server = MySql::start();
-    let pool = MySqlPoolOptions::new().max_connections(2).connect(&server.url()).await.unwrap();
+    let pool = MySqlPoolOptions::new().max_connections(8).connect(&server.url()).await.unwrap();
     let (store, entry) = (MySqlStore::from_pool(pool.clone()), Entry::new(None, HOUR, ""));
     store.probe(&Probe::default()).await.unwrap();
     let mut blocker = MySqlConnection::connect(&server.url()).await.unwrap();
     blocker.execute("BEGIN; SELECT * FROM quorumlock_state FOR UPDATE").await.unwrap();
     let error = timeout(LIMIT, store.put("x", None, &entry)).await.unwrap().unwrap_err();
     assert!(error.to_string().contains("keeps the tables locked"), "{error}");
-    let writes = futures::future::join_all((0..40).map(|_| store.put("x", None, &entry)));
-    tokio::select! {
-        biased;
-        _ = writes => panic!("the application got no connection"),
-        connection = timeout(LIMIT, async { tokio::task::yield_now().await; pool.acquire().await }) => drop(connection.unwrap().unwrap()),
+
+    // No write returns its connection within the lock timeout, so the pool's size shows their share.
+    // Writes to one key would run one at a time.
+    let put = async |key: u32| store.put(&key.to_string(), None, &entry).await;
+    let mut writes: FuturesUnordered<_> = (0..40).map(put).collect();
+    let started = Instant::now();
+    while started.elapsed() < MS(500) {
+        assert!(pool.size() < 8, "the application would get no connection");
+        timeout(MS(10), writes.next()).await.ok();
     }
+    drop(pool.acquire().await.unwrap());
 }
 
 #[tokio::test]

@@ -40,7 +40,7 @@ use crate::{
     types::{Drained, NodeFailure, NodeName, OwnerId, millis},
 };
 
-/// How many renewals queue for each of their slots, and therefore precede an acquisition. That queue
+/// The most renewals that queue for each of their slots, and therefore precede an acquisition. That queue
 /// is not ordered by expiry, so a long one would endanger the locks with short TTLs.
 const QUEUED_RENEWALS: usize = 8;
 /// Acquisitions fail at once if renewals are late, and exceed this multiple of the store's concurrency.
@@ -273,7 +273,7 @@ fn start_renewals(calls: &Calls, is_backlogged: Arc<AtomicBool>) -> Renewals<Lea
     // The scheduler starts several renewals per slot, which queue ahead of acquisitions.
     // `headroom` delays new locks while renewals use most of the slots' capacity.
     let renewal_slots = calls.profile.renewal_concurrency();
-    let max_renewals = renewal_slots.saturating_mul(QUEUED_RENEWALS);
+    let max_renewals = renewal_slots.saturating_mul(QUEUED_RENEWALS).min(max_backlog);
     let headroom = Headroom::new(calls.clock, renewal_slots);
 
     Renewals::start(&calls.spawner, max_renewals, headroom, pause_grants)

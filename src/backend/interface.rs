@@ -13,9 +13,8 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use tokio::sync::Semaphore;
 
-use super::{loss::Expiring, status::StatusReceiver};
+use super::{loss::Expiring, slot_turns::SlotTurns, status::StatusReceiver};
 use crate::types::{
     AcquireError, ConnectError, DetachError, Diagnosis, Drained, ExtendError, FencingToken, Holder,
     LockParams, NodeReports, OptionsError, OwnerId, Record, RecordCopying, ReleaseError,
@@ -179,7 +178,7 @@ pub(crate) trait Backend: Send + Sync {
         &'a self,
         name: &'a str,
         params: &'a LockParams,
-        _turns: &'a Semaphore,
+        _turns: &'a SlotTurns,
     ) -> Pending<'a, Grant> {
         self.acquire(name, params, false)
     }

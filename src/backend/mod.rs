@@ -6,6 +6,7 @@ pub(crate) mod metrics;
 mod status_sender;
 pub(crate) mod loss;
 pub(crate) mod local_queue;
+pub(crate) mod slot_turns;
 mod abandoned;
 pub(crate) mod interface;
 mod headroom;

@@ -3,7 +3,6 @@
 use std::{collections::BTreeSet, convert::identity, sync::Arc, time::Duration};
 
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
-use tokio::sync::Semaphore;
 
 use super::{
     endpoint::Endpoint,
@@ -20,6 +19,7 @@ use crate::{
             States,
         },
         leased::health::unavailable,
+        slot_turns::SlotTurns,
         status::StatusReceiver,
     },
     runtime::Environment,
@@ -100,7 +100,7 @@ impl Backend for EtcdBackend {
         &'a self,
         name: &'a str,
         params: &'a LockParams,
-        turns: &'a Semaphore,
+        turns: &'a SlotTurns,
     ) -> Pending<'a, Grant> {
         self.lock(
             name,

@@ -16,10 +16,7 @@ use etcd_client::{
     Compare, CompareOp, GetOptions, KeyValue, PutOptions, SortOrder, SortTarget, Txn, TxnOp,
     TxnResponse, WatchFilterType, WatchOptions,
 };
-use tokio::{
-    sync::Semaphore,
-    time::{Instant, sleep, timeout, timeout_at},
-};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{
     lease::Lease,
@@ -37,6 +34,7 @@ use crate::{
         },
         loss::Expiring,
         metrics::Reason,
+        slot_turns::SlotTurns,
     },
     runtime::{Moment, due_after},
     types::{
@@ -51,7 +49,7 @@ type Result<T, E = AcquireError> = std::result::Result<T, E>;
 pub(super) struct Brief<'a> {
     pub(super) params: LockParams,
     /// The turns for replacing it with the full lease. A successful replacement uses up its turn.
-    pub(super) turns: &'a Semaphore,
+    pub(super) turns: &'a SlotTurns,
 }
 
 /// How often a waiter rereads the queue, because the member that it watches may be partitioned.
@@ -156,12 +154,7 @@ impl Session {
 
         // `turns` limits how many of a semaphore's slots get a full lease: a successful move uses up
         // a turn, and a failed move returns it.
-        let turn = brief.turns.acquire().await;
-        let Some(moved) = Box::pin(first.move_to_lease(full)).await else { return Ok(None) };
-        if let Ok(turn) = turn {
-            turn.forget();
-        }
-        Ok(Some(moved))
+        Ok(brief.turns.run(Box::pin(first.move_to_lease(full))).await)
     }
 
     /// Obtains a lease, schedules its renewal, and returns a claim whose key does not exist yet.

@@ -8,10 +8,11 @@ use std::{
     time::Duration,
 };
 
-use tokio::sync::Semaphore;
-
 use crate::{
-    backend::interface::{Backend, Grant, Occupancy},
+    backend::{
+        interface::{Backend, Grant, Occupancy},
+        slot_turns::SlotTurns,
+    },
     types::{AcquireError, LockParams, OptionsError, options::check_count, resource::check_stem},
 };
 
@@ -69,7 +70,7 @@ impl Slots {
         &self,
         backend: &dyn Backend,
         slot: usize,
-        turns: &Semaphore,
+        turns: &SlotTurns,
     ) -> Result<Grant, AcquireError> {
         let params = LockParams { wait: Duration::MAX, ..self.params };
         backend.acquire_slot(&self.lock_name(slot), &params, turns).await

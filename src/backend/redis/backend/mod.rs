@@ -16,10 +16,7 @@ use std::{
 };
 
 use futures::future::{BoxFuture, join_all, try_join_all};
-use tokio::{
-    sync::Semaphore,
-    task::{AbortHandle, JoinHandle},
-};
+use tokio::task::{AbortHandle, JoinHandle};
 
 use self::{
     connect::wait_for_quorum,
@@ -43,6 +40,7 @@ use crate::{
             Backend, Grant, INSPECT_ONLY, Occupancy, Pending, PolledLock, READ_ONLY, RecordKind,
             States,
         },
+        slot_turns::SlotTurns,
         status::{NodeEvents, StatusReceiver},
     },
     runtime::{Environment, Mutex},
@@ -259,13 +257,13 @@ impl Backend for RedisBackend {
     /// A release hands the slot to the next queued waiter, even if that waiter's process is paused. The
     /// waiter therefore requests a brief TTL, and extends it to the full TTL once it has the slot.
     ///
-    /// A client can queue for more slots than it needs. `turns` has one permit, or *turn*, for each of its
-    /// waiting callers, so that it extends only one slot per caller.
+    /// A client can queue for more slots than it needs. `turns` has one turn for each of its waiting
+    /// callers, so that it extends only one slot per caller.
     fn acquire_slot<'a>(
         &'a self,
         name: &'a str,
         params: &'a LockParams,
-        turns: &'a Semaphore,
+        turns: &'a SlotTurns,
     ) -> Pending<'a, Grant> {
         let is_fenced = false;
 
@@ -284,12 +282,8 @@ impl Backend for RedisBackend {
             let lease = Lease::new(granted, self.shared(params));
 
             // Wait until a caller needs the slot, and then extend it to the full TTL.
-            let turn = turns.acquire().await;
-            if lease.extend(*params).await.is_ok() {
-                // This slot serves one caller, so its turn must not return to `turns`.
-                if let Ok(turn) = turn {
-                    turn.forget();
-                }
+            let extension = async { lease.extend(*params).await.ok() };
+            if turns.run(extension).await.is_some() {
                 let lease = self.watch(lease, resource);
                 // Slots are not fenced, so the token is a placeholder.
                 return Ok(Grant { lease, token: FencingToken::new(0), was_raised: false });
@@ -298,7 +292,6 @@ impl Backend for RedisBackend {
             // The extension failed, perhaps because the nodes are too slow for the brief TTL. Release the
             // slot, and wait for it again with the full TTL.
             drop(lease);
-            drop(turn);
             self.acquire(name, params, is_fenced).await
         })
     }

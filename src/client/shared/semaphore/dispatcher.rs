@@ -21,14 +21,14 @@ use futures::{
     future::{BoxFuture, OptionFuture},
     stream::FuturesUnordered,
 };
-use tokio::{
-    sync::Semaphore,
-    time::{Instant, sleep_until},
-};
+use tokio::time::{Instant, sleep_until};
 
 use super::search::{Next, Search};
 use crate::{
-    backend::interface::{Grant, Occupancy},
+    backend::{
+        interface::{Grant, Occupancy},
+        slot_turns::SlotTurns,
+    },
     client::{
         locker::Locker,
         slots::{Slots, queue::Demand},
@@ -111,7 +111,7 @@ impl Dispatcher {
     }
 
     pub(super) async fn run(mut self) {
-        let turns = Semaphore::new(0);
+        let turns = SlotTurns::new();
         let serve = State::new(&self.locker, &self.slots, &turns).serve();
         self.has_queue = self.locker.background.until_closing(serve).await.is_none();
     }
@@ -147,18 +147,13 @@ struct State<'a> {
     unqueued_slots: VecDeque<usize>,
     /// Limits the hand-offs that are being extended to one per caller, because a pause at that
     /// moment blocks their slots for the full TTL.
-    turns: &'a Semaphore,
-    /// The number of turns that are available or in use.
-    issued_turns: usize,
+    turns: &'a SlotTurns,
 }
 
 impl<'a> State<'a> {
     /// Creates a state whose first search is due at once. That search reads no holders, and instead
     /// tries `guesses`: the slots in random order.
-    ///
-    /// `turns` is a local semaphore. When several queued requests are handed a slot at once, it lets
-    /// only one per caller extend its slot to the full TTL.
-    fn new(locker: &'a Locker, slots: &'a Slots, turns: &'a Semaphore) -> Self {
+    fn new(locker: &'a Locker, slots: &'a Slots, turns: &'a SlotTurns) -> Self {
         let order = slots.shuffled(locker.random.bits());
         let held = locker.semaphores.last_held(slots);
         // A search takes its guesses from the end of the list. The slots that were last seen held
@@ -182,7 +177,6 @@ impl<'a> State<'a> {
             window: None,
             unqueued_slots: order.into(),
             turns,
-            issued_turns: 0,
         }
     }
 
@@ -201,7 +195,7 @@ impl<'a> State<'a> {
             // turn, and there is one turn per caller. This limits how many slots a paused client
             // blocks for the full TTL.
             self.queue(demand.waiting);
-            self.issue_turns(demand.callers);
+            self.turns.issue(demand.callers);
 
             self.handle_next_event(&demand).await;
         }
@@ -310,13 +304,6 @@ impl<'a> State<'a> {
         self.requests.push(attempt.map(move |result| Event::Tried(slot, result)).boxed());
     }
 
-    /// Adjusts the number of turns to that of the callers. A turn in use cannot be withdrawn.
-    fn issue_turns(&mut self, callers: usize) {
-        self.turns.add_permits(callers.saturating_sub(self.issued_turns));
-        let withdrawn = self.turns.forget_permits(self.issued_turns.saturating_sub(callers));
-        self.issued_turns = self.issued_turns.max(callers).saturating_sub(withdrawn);
-    }
-
     /// Joins the queues of as many further slots as the window allows.
     fn queue(&mut self, waiters: usize) {
         let Some(window) = &mut self.window else { return };
@@ -359,9 +346,6 @@ impl<'a> State<'a> {
     /// Delivers the result of waiting in `slot`'s queue, and lets the client queue again.
     fn handle_dequeued(&mut self, slot: usize, result: Result<Grant, AcquireError>) {
         self.unqueued_slots.push_back(slot);
-        // A turn is the permission to accept one slot from a queue. A grant uses it up, and
-        // `issue_turns` replaces it if a caller still needs one.
-        self.issued_turns = self.issued_turns.saturating_sub(1);
         if let Some(window) = &mut self.window {
             window.granted();
         }

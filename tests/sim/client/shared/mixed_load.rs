@@ -140,6 +140,37 @@ async fn handed_off_permit_has_its_full_ttl_on_a_quorum() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn failed_hand_off_adds_no_turn() {
+    let cluster = SimCluster::new(1);
+    let (client, locker) = process(&cluster).await;
+    let mut held = hold(&connect(&cluster).await, 4, 4).await;
+    client.set_link(0, LinkFaults::latency(20, 20));
+    let keys = [1, 2, 3, 4].map(|slot| format!("quorumlock:lock:pool#{slot}"));
+    let has_full_ttl = |key: &&String| cluster.pttl(0, key) > 2_000;
+
+    let (_permits, most_extended) = tokio::join!(hold(&locker, 2, 4), async {
+        // The first slot disappears before its extension, and is then acquired again.
+        sleep(SECS(3)).await;
+        held.pop().unwrap().release().await.unwrap();
+        let handed_off = keys.iter().find(|key| !has_full_ttl(key)).unwrap();
+        sleep(MS(30)).await;
+        assert!((1..=2_000).contains(&cluster.pttl(0, handed_off)));
+        cluster.delete_key(0, handed_off);
+        sleep(SECS(1)).await;
+
+        // The remaining caller is handed three slots at once.
+        try_join_all(held.into_iter().map(LockGuard::release)).await.unwrap();
+        let mut most_extended = 0;
+        for _ in 0..200 {
+            sleep(MS(1)).await;
+            most_extended = most_extended.max(keys.iter().filter(has_full_ttl).count());
+        }
+        most_extended
+    });
+    assert_eq!(most_extended, 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn recipes_that_wait_return_fresh_guards() {
     let cluster = SimCluster::new(3);
     let (other, locker) = (connect(&cluster).await, connect(&cluster).await);

@@ -25,6 +25,8 @@ x-durable: &durable
 x-volatile: &volatile
   <<: *node
   command: ["redis-server", "/etc/quorumlock/volatile.conf"]
+  # The image would otherwise create an anonymous volume, which `down` leaves behind.
+  tmpfs: ["/data"]
   profiles: ["volatile"]
 
 services:

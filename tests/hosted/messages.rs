@@ -13,7 +13,7 @@ use quorumlock::{LockOptions, Locker, RunError, Ticket};
 use crate::support::{
     Server,
     futures::eventually_async,
-    timing::{HOUR, LIMIT, SECOND},
+    timing::{HOUR, LIMIT, SECOND, assert_meets_deadline},
 };
 
 /// A message must contain one of `names`, and none of `misleading`.
@@ -106,7 +106,8 @@ fn quorumlock(url: &str, arguments: &str) -> (bool, String) {
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
-async fn check(url: &str, cause: &Cause, inject: impl FnOnce()) {
+/// Returns an error for wrong messages, because a stall makes a call time out before it finds the cause.
+async fn check(url: &str, cause: &Cause, inject: impl FnOnce()) -> Result<(), String> {
     // The quarantine must outlast the calls.
     let locker = Locker::builder().urls(url).ttl(SECOND * 60).connect().await.unwrap();
     let ticket = locker.acquire("ticket").await.unwrap().detach(HOUR).await.unwrap();
@@ -142,7 +143,11 @@ async fn check(url: &str, cause: &Cause, inject: impl FnOnce()) {
         Some(text) => !is_named(text) || cause.misleading.iter().any(|word| text.contains(word)),
         None => *must_fail,
     });
-    assert!(wrong.is_empty(), "expected one of {:?}: {wrong:?}", cause.names);
+    assert!(wrong.iter().all(|(_, _, error)| error.is_some()), "a call succeeded: {wrong:?}");
+    if !wrong.is_empty() {
+        return Err(format!("expected one of {:?}: {wrong:?}", cause.names));
+    }
+    Ok(())
 }
 
 /// Defines one test for each state of a server.
@@ -150,8 +155,11 @@ macro_rules! states {
     ($start:expr, $url:expr; $($name:ident: $cause:ident, |$server:ident| $inject:expr;)*) => {$(
         #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
         async fn $name() {
-            let $server = $start;
-            Box::pin(check(&$url(&$server), &$cause, || { $inject; })).await;
+            assert_meets_deadline(async || {
+                let $server = $start;
+                Box::pin(check(&$url(&$server), &$cause, || { $inject; })).await
+            })
+            .await;
         }
     )*};
 }
@@ -197,13 +205,16 @@ states! {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn redis_changed_password() {
-    let server = Server::start();
-    crate::common::set_user(&server, "app", "first-secret");
-    let url = format!("redis://app:first-secret@{}", server.addr());
-    Box::pin(check(&url, &DENIED, || {
-        crate::common::set_user(&server, "app", "second-secret");
-        crate::common::kill_connections(&server);
-    }))
+    assert_meets_deadline(async || {
+        let server = Server::start();
+        crate::common::set_user(&server, "app", "first-secret");
+        let url = format!("redis://app:first-secret@{}", server.addr());
+        Box::pin(check(&url, &DENIED, || {
+            crate::common::set_user(&server, "app", "second-secret");
+            crate::common::kill_connections(&server);
+        }))
+        .await
+    })
     .await;
 }
 

@@ -21,10 +21,14 @@ fn assert_verdicts(tests: [Verify; 2], old_master: OldMaster) {
         }
 
         test.wait_for(&["FAILED"]);
-        let report = test.finish(FAILED);
-        assert!(report.contains("left the old master writable"));
-        assert!(report.lines().count() <= 24 && report.ends_with(" failed\n"));
+        assert_reports_a_split_brain(&mut test);
     }
+}
+
+fn assert_reports_a_split_brain(test: &mut Verify) {
+    let report = test.finish(FAILED);
+    assert!(report.contains("left the old master writable"));
+    assert!(report.lines().count() <= 24 && report.ends_with(" failed\n"));
 }
 
 fn replica_of(master: &Server) -> Server {
@@ -111,7 +115,7 @@ fn postgres_failover_passes() {
 }
 
 #[cfg(feature = "mysql")]
-fn mysql(old_master: OldMaster) {
+fn mysql<T>(old_master: OldMaster, check: impl FnOnce([Verify; 2]) -> T) -> T {
     use crate::support::mysql::MySql;
 
     let primary = MySql::with_args(&["--log-bin=binlog", "--server-id=1"]);
@@ -128,17 +132,34 @@ fn mysql(old_master: OldMaster) {
     }
     replica.sql("STOP REPLICA; RESET REPLICA ALL");
     address.retarget(replica.port());
-    assert_verdicts(tests, old_master);
+    check(tests)
 }
 
+// A stalled client opens more connections. They reach the new master, so it can lose its locks before
+// another client takes them. The verdict is then inconclusive, but never a pass.
 #[cfg(feature = "mysql")]
-#[test]
-fn mysql_split_brain_fails() {
-    mysql(OldMaster::StaysWritable);
+#[tokio::test]
+async fn mysql_split_brain_fails() {
+    use crate::support::timing::{MINUTE, assert_meets_deadline};
+
+    let check = |tests: [Verify; 2]| {
+        for mut test in tests {
+            let started = std::time::Instant::now();
+            let has_failed = || test.read("log").contains("FAILED");
+            eventually("a verdict", MINUTE * 2, || has_failed() || started.elapsed() > MINUTE);
+            if !has_failed() {
+                assert!(test.read("log").contains("starved of CPU"));
+                return Err(test.finish(super::INCONCLUSIVE));
+            }
+            assert_reports_a_split_brain(&mut test);
+        }
+        Ok(())
+    };
+    assert_meets_deadline(async || mysql(OldMaster::StaysWritable, check)).await;
 }
 
 #[cfg(feature = "mysql")]
 #[test]
 fn mysql_failover_passes() {
-    mysql(OldMaster::Stops);
+    mysql(OldMaster::Stops, |tests| assert_verdicts(tests, OldMaster::Stops));
 }

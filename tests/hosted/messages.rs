@@ -36,6 +36,9 @@ const READ_ONLY: Cause = Cause {
 const FULL: Cause = Cause { names: &["memory"], misleading: NOT_SLOW };
 const DENIED: Cause = Cause { names: &["WRONGPASS"], misleading: NOT_SLOW };
 
+/// The messages of a call that timed out before it found the cause, as it can on a stalled machine.
+const LATE: [&str; 4] = ["no reply", "not responding", "timed out", "in progress"];
+
 /// Each subcommand, and whether it needs a lock or reports the state.
 const SUBCOMMANDS: [(&str, bool); 9] = [
     ("run -w 2s x -- true", true),
@@ -106,7 +109,7 @@ fn quorumlock(url: &str, arguments: &str) -> (bool, String) {
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
-/// Returns an error for wrong messages, because a stall makes a call time out before it finds the cause.
+/// Returns an error if calls were [`LATE`], and panics after any other wrong result.
 async fn check(url: &str, cause: &Cause, inject: impl FnOnce()) -> Result<(), String> {
     // The quarantine must outlast the calls.
     let locker = Locker::builder().urls(url).ttl(SECOND * 60).connect().await.unwrap();
@@ -143,11 +146,10 @@ async fn check(url: &str, cause: &Cause, inject: impl FnOnce()) -> Result<(), St
         Some(text) => !is_named(text) || cause.misleading.iter().any(|word| text.contains(word)),
         None => *must_fail,
     });
-    assert!(wrong.iter().all(|(_, _, error)| error.is_some()), "a call succeeded: {wrong:?}");
-    if !wrong.is_empty() {
-        return Err(format!("expected one of {:?}: {wrong:?}", cause.names));
-    }
-    Ok(())
+    let report = format!("expected one of {:?}: {wrong:?}", cause.names);
+    let is_late = |text: &String| LATE.iter().any(|words| text.contains(words));
+    assert!(wrong.iter().all(|(_, _, error)| error.as_ref().is_some_and(is_late)), "{report}");
+    if wrong.is_empty() { Ok(()) } else { Err(report) }
 }
 
 /// Defines one test for each state of a server.

@@ -143,17 +143,20 @@ async fn mysql_split_brain_fails() {
     use crate::support::timing::{MINUTE, assert_meets_deadline};
 
     let check = |tests: [Verify; 2]| {
+        let mut result = Ok(());
         for mut test in tests {
             let started = std::time::Instant::now();
             let has_failed = || test.read("log").contains("FAILED");
             eventually("a verdict", MINUTE * 2, || has_failed() || started.elapsed() > MINUTE);
-            if !has_failed() {
-                assert!(test.read("log").contains("starved of CPU"));
-                return Err(test.finish(super::INCONCLUSIVE));
+            if has_failed() {
+                assert_reports_a_split_brain(&mut test);
+            } else {
+                let report = test.finish(super::INCONCLUSIVE);
+                assert!(report.contains("starved of CPU"));
+                result = Err(report);
             }
-            assert_reports_a_split_brain(&mut test);
         }
-        Ok(())
+        result
     };
     assert_meets_deadline(async || mysql(OldMaster::StaysWritable, check)).await;
 }

@@ -21,10 +21,15 @@ fn without_binary_log() -> MySql {
 
 /// Makes the next `times` insertions into a table fail with this code.
 fn fail_insertions(server: &MySql, table: &str, code: u16, times: u8) {
+    fail_statements(server, &format!("INSERT ON {table}"), code, times);
+}
+
+/// Like [`fail_insertions`], for any `event` that a trigger accepts.
+fn fail_statements(server: &MySql, event: &str, code: u16, times: u8) {
     server.sql(&format!(
         "DROP TRIGGER IF EXISTS fail; DROP TABLE IF EXISTS tries; CREATE TABLE tries (id INT) ENGINE = MEMORY;
         DELIMITER //
-        CREATE TRIGGER fail BEFORE INSERT ON {table} FOR EACH ROW IF (SELECT COUNT(*) FROM tries) < {times} THEN
+        CREATE TRIGGER fail BEFORE {event} FOR EACH ROW IF (SELECT COUNT(*) FROM tries) < {times} THEN
             INSERT INTO tries VALUES (1); SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = {code};
         END IF //"
     ));
@@ -51,6 +56,29 @@ async fn sweeps_work_in_safe_update_mode() {
     for token in [1, 2] {
         let checked = check(pool.begin().await.unwrap(), "a", FencingToken::new(token)).await;
         checked.unwrap().commit().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn deletions_and_sweeps_are_retried_after_a_deadlock() {
+    let server = without_binary_log();
+    let store = store(&server);
+    let entry = Entry::new(None, HOUR, "");
+    store.probe(&Probe::default()).await.unwrap();
+
+    for event in ["UPDATE ON quorumlock_state", "DELETE ON quorumlock_entries"] {
+        let version = store.put("deleted", None, &entry).await.unwrap().unwrap();
+        fail_statements(&server, event, 1213, 100);
+        let refused = store.delete("deleted", version).await;
+        assert!(matches!(refused, Err(StoreError::Unwritable(_))), "{event}: {refused:?}");
+        fail_statements(&server, event, 1213, 2);
+        assert!(store.delete("deleted", version).await.unwrap(), "{event}");
+
+        store.put("swept", None, &entry).await.unwrap().unwrap();
+        server.sql("UPDATE quorumlock_entries SET expires_ms = 0");
+        fail_statements(&server, event, 1213, 2);
+        store.sweep("").await.unwrap();
+        assert_eq!(store.list("").await.unwrap(), [], "{event}");
     }
 }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use sqlx::MySqlConnection;
 use tokio::time::{sleep, timeout};
 
-use super::{MySqlStore, sql, state};
+use super::{MySqlStore, entries::execute_with_retries, sql, state};
 use crate::{
     backend::{
         admit::{AdmitError, FleetAdmission},
@@ -81,8 +81,8 @@ impl Request {
         // `SHORTEN` matches no row unless the server is still the confirmed, writable primary.
         let ms = ttl_ms(self.ttl);
         let shorten = self.store.server.run((), move |connection, _, _, ()| {
-            let query = sqlx::query(sql::SHORTEN).bind(ms).bind(ms).bind(ms);
-            Box::pin(async { query.execute(connection).await.map(Ok) })
+            let query = move || sqlx::query(sql::SHORTEN).bind(ms).bind(ms).bind(ms);
+            Box::pin(async move { execute_with_retries(connection, query).await.map(Ok) })
         });
         if self.call(shorten).await?.rows_affected() == 0 {
             return Err(self.changed());

@@ -12,7 +12,10 @@
 
 use std::time::Duration;
 
-use sqlx::{FromRow, MySqlConnection, Row as _, ValueRef, mysql::MySqlRow};
+use sqlx::{
+    FromRow, MySqlConnection, Row as _, ValueRef,
+    mysql::{MySqlQueryResult, MySqlRow},
+};
 
 use super::{
     error::{DUPLICATE_KEY, NO_SUCH_TABLE, is_collision, number},
@@ -248,9 +251,10 @@ pub(super) async fn delete(
     }
 
     // The floor rises first, so that a later insertion gets a greater version.
-    sqlx::query(sql::RAISE_FLOOR).bind(signed(expected)).execute(&mut *connection).await?;
-    let query = sqlx::query(sql::DELETE).bind(key.as_bytes()).bind(signed(expected));
-    if query.execute(&mut *connection).await?.rows_affected() > 0 {
+    execute_with_retries(connection, || sqlx::query(sql::RAISE_FLOOR).bind(signed(expected)))
+        .await?;
+    let deletion = || sqlx::query(sql::DELETE).bind(key.as_bytes()).bind(signed(expected));
+    if execute_with_retries(connection, deletion).await?.rows_affected() > 0 {
         return Ok(Ok(true));
     }
 
@@ -273,11 +277,25 @@ pub(super) async fn sweep(
         return Ok(Ok(false));
     };
 
-    sqlx::query(sql::RAISE_FLOOR).bind(version).execute(&mut *connection).await?;
+    execute_with_retries(connection, || sqlx::query(sql::RAISE_FLOOR).bind(version)).await?;
     match sqlx::query(sql::SWEEP).bind(expiry).execute(connection).await {
         Err(error) if is_collision(&error) => Ok(Ok(true)),
         deleted => Ok(Ok(deleted?.rows_affected() > 0 && count == i64::from(SWEEP_BATCH))),
     }
+}
+
+/// Executes a statement, and repeats it if the server rolls it back, as in a deadlock.
+pub(super) async fn execute_with_retries<'q>(
+    connection: &mut MySqlConnection,
+    statement: impl Fn() -> Statement<'q>,
+) -> sqlx::Result<MySqlQueryResult> {
+    for _ in 1..TRIES {
+        match statement().execute(&mut *connection).await {
+            Err(error) if is_collision(&error) => {}
+            result => return result,
+        }
+    }
+    statement().execute(connection).await
 }
 
 /// An inspecting client creates no tables, so a missing table counts as empty.

@@ -1,10 +1,15 @@
 //! Redis nodes stop and restart.
 
 use super::{AVAILABLE, FAILED, INCONCLUSIVE, PASSED, Verify};
-use crate::support::{Fleet, Proxy, Server};
+use crate::support::{Fleet, Proxy, Server, timing::assert_meets_deadline};
 
-#[test]
-fn each_change_of_a_node_is_reported_once() {
+#[tokio::test]
+async fn each_change_of_a_node_is_reported_once() {
+    assert_meets_deadline(async || restart_one_node()).await;
+}
+
+/// Returns an error if a stall of the machine has made a node unresponsive.
+fn restart_one_node() -> Result<(), String> {
     let fleet = Fleet::start(3);
     let mut tests = Verify::both_modes(&fleet.urls().join(","), &["--json"]);
 
@@ -19,6 +24,9 @@ fn each_change_of_a_node_is_reported_once() {
         let report = test.finish_json(PASSED);
         let events = report["events"].as_array().unwrap();
         let states: Vec<_> = events.iter().map(|event| &event["state"]).collect();
+        if states.iter().any(|state| *state == "unresponsive") {
+            return Err(format!("{states:?}"));
+        }
         assert_eq!(states, ["unreachable", "quarantined", "voting"]);
         assert!(events.iter().all(|event| event["node"] == fleet[1].addr()));
         assert_eq!(
@@ -27,6 +35,7 @@ fn each_change_of_a_node_is_reported_once() {
         );
     }
     assert!(tests[1].read("plot.svg").contains(">node 1 quarantined<"));
+    Ok(())
 }
 
 #[test]

@@ -173,7 +173,7 @@ pub(crate) trait Backend: Send + Sync {
     /// Like an unfenced [`acquire`](Self::acquire), but a paused waiter blocks the lock for only a
     /// few seconds, whatever its TTL. One waiter can be queued for every slot of a semaphore.
     ///
-    /// A grant waits for one of the `turns` before it gets its full TTL, and uses that turn up.
+    /// A grant with a brief TTL waits for one of the `turns` before it gets its full TTL.
     fn acquire_slot<'a>(
         &'a self,
         name: &'a str,

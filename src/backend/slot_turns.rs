@@ -6,6 +6,7 @@
 //!
 //! The limit only aids availability, and is not strict. A slot whose hand-off has failed is requested
 //! again with its full TTL and without a turn, because waiting with one would keep free slots unused.
+//! Turns apply only where a waiter queues with a brief TTL, on Redis and etcd.
 
 use tokio::sync::Semaphore;
 

@@ -147,7 +147,7 @@ async fn check(url: &str, cause: &Cause, inject: impl FnOnce()) -> Result<(), St
         None => *must_fail,
     });
     let report = format!("expected one of {:?}: {wrong:?}", cause.names);
-    let is_late = |text: &String| LATE.iter().any(|words| text.contains(words));
+    let is_late = |text: &String| !is_named(text) && LATE.iter().any(|words| text.contains(words));
     assert!(wrong.iter().all(|(_, _, error)| error.as_ref().is_some_and(is_late)), "{report}");
     if wrong.is_empty() { Ok(()) } else { Err(report) }
 }

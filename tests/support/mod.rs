@@ -60,7 +60,7 @@ pub fn eventually(what: &str, limit: Duration, cond: impl FnMut() -> bool) {
 }
 
 /// Whether `cond` comes to hold within `limit`.
-fn holds_within(limit: Duration, mut cond: impl FnMut() -> bool) -> bool {
+pub fn holds_within(limit: Duration, mut cond: impl FnMut() -> bool) -> bool {
     let started = Instant::now();
     loop {
         // Check the deadline first, so that the condition is evaluated once more after it passes.

@@ -140,15 +140,15 @@ fn mysql<T>(old_master: OldMaster, check: impl FnOnce([Verify; 2]) -> T) -> T {
 #[cfg(feature = "mysql")]
 #[tokio::test]
 async fn mysql_split_brain_fails() {
-    use crate::support::timing::{MINUTE, assert_meets_deadline};
+    use crate::support::{
+        holds_within,
+        timing::{MINUTE, assert_meets_deadline},
+    };
 
     let check = |tests: [Verify; 2]| {
         let mut result = Ok(());
         for mut test in tests {
-            let started = std::time::Instant::now();
-            let has_failed = || test.read("log").contains("FAILED");
-            eventually("a verdict", MINUTE * 2, || has_failed() || started.elapsed() > MINUTE);
-            if has_failed() {
+            if holds_within(MINUTE, || test.read("log").contains("FAILED")) {
                 assert_reports_a_split_brain(&mut test);
             } else {
                 let report = test.finish(super::INCONCLUSIVE);

@@ -20,7 +20,7 @@ fn restart_one_node() -> Result<(), String> {
     fleet[1].restart();
 
     for test in &mut tests {
-        test.wait_for(&["2 of 3 nodes vote", "safe to restart the next"]);
+        test.wait_for(&["2 of 3 nodes vote", "before you restart the next node"]);
         let report = test.finish_json(PASSED);
         let events = report["events"].as_array().unwrap();
         let states: Vec<_> = events.iter().map(|event| &event["state"]).collect();

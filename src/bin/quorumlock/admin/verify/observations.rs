@@ -146,7 +146,8 @@ impl Observations {
         let summary = text.split("; ").next().unwrap_or_default();
         let mut description = format!("node {index} ({}): {summary}", status.node);
         if self.node_count > 1 && self.nodes.failing() == 0 {
-            description += "; all nodes vote, so it is safe to restart the next one";
+            description += "; all nodes vote. On Redis, wait for the longest TTL plus three \
+                            renewal intervals (20 s by default) before you restart the next node";
         }
         let node = Some((status.node.to_string(), state));
         self.events.push(Event { at: now, node, description });

@@ -141,17 +141,23 @@ impl Deployment for Sentinels {
     }
 
     fn master(&self) -> Option<usize> {
-        let report = |sentinel: &Server| {
-            let address = sentinel.command(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"]);
-            address.into_array().pop()?.into_text()?.parse().ok()
-        };
-        majority(&self.servers, &self.peers.iter().map(report).collect::<Vec<_>>())
+        majority(&self.servers, &self.peers.iter().map(master_port).collect::<Vec<_>>())
     }
 
+    /// Repeats the request, because a sentinel abandons a promotion that exceeds `failover-timeout`.
     fn switch_by_hand(&self) {
-        wait_for("a sentinel to start the failover", || {
-            self.peers[0].command(&["SENTINEL", "FAILOVER", "mymaster"])
-                == Reply::Text("OK".to_owned())
+        let sentinel = &self.peers[0];
+        let old = master_port(sentinel);
+        wait_for("a sentinel to promote a replica", || {
+            // Read before the port, so that a failover that ends in between is not repeated.
+            let report = fields(sentinel.command(&["SENTINEL", "MASTER", "mymaster"]));
+            if master_port(sentinel) != old {
+                return true;
+            }
+            if !report["flags"].contains("failover_in_progress") {
+                sentinel.command(&["SENTINEL", "FAILOVER", "mymaster"]);
+            }
+            false
         });
     }
 
@@ -183,6 +189,11 @@ impl Deployment for Sentinels {
                     == 2
         });
     }
+}
+
+fn master_port(sentinel: &Server) -> Option<u16> {
+    let address = sentinel.command(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"]);
+    address.into_array().pop()?.into_text()?.parse().ok()
 }
 
 fn replicate(replica: &Server, master: &Server) {

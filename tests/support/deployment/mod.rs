@@ -24,7 +24,7 @@ pub trait Deployment: Send + Sync {
     /// The lock master, according to a majority of the sentinels or Cluster nodes.
     fn master(&self) -> Option<usize>;
 
-    /// Requests a manual failover.
+    /// Starts a manual failover. May return before a majority reports the new master.
     fn switch_by_hand(&self);
 
     /// Restarts a server other than the lock master on a new port.

@@ -202,9 +202,12 @@ fn replicate(replica: &Server, master: &Server) {
 }
 
 /// How many of `servers` the sentinel lists as reachable at their current port.
+///
+/// Omits a replica that the sentinel last saw as a master, because it would undo its promotion.
 fn healthy(sentinel: &Server, list: &str, servers: &[Server]) -> usize {
     let is_healthy = |entry: &Fields| {
         !["s_down", "disconnected"].iter().any(|flag| entry["flags"].contains(flag))
+            && entry.get("role-reported").is_none_or(|role| role != "master")
             && servers.iter().any(|server| server.port().to_string() == entry["port"])
     };
     let entries = sentinel.command(&["SENTINEL", list, "mymaster"]).into_array();

@@ -311,7 +311,10 @@ impl Locker {
     /// Reports whether job records have been copied to every restarted node.
     ///
     /// In a rolling restart of Redis nodes, wait for [`RecordCopying::Done`] before you restart the
-    /// next node. The call only reads the progress: any connected client may do the copying, unless it is
+    /// next node. To keep held locks, also wait for the longest TTL plus three renewal intervals
+    /// after the restarted node votes again.
+    ///
+    /// The call only reads the progress: any connected client may do the copying, unless it is
     /// [`inspect_only`](crate::LockerBuilder::inspect_only).
     ///
     /// # Errors

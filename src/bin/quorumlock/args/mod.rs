@@ -56,7 +56,7 @@ pub(crate) enum Action {
     /// nodes with node, votes and state.
     ///
     /// job_records shows whether job records have been copied to restarted Redis nodes. It is
-    /// "copied" if the next node can be restarted, "pending" if copying has not finished, "denied"
+    /// "copied" if all nodes vote and have them, "pending" if copying has not finished, "denied"
     /// if the clients lack the +scan ACL permission, and null unless there are several Redis nodes.
     Status(Format),
     Who(Who),

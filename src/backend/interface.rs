@@ -14,7 +14,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 
-use super::{loss::Expiring, slot_turns::SlotTurns, status::StatusReceiver};
+use super::{headroom::Headroom, loss::Expiring, slot_turns::SlotTurns, status::StatusReceiver};
 use crate::types::{
     AcquireError, ConnectError, DetachError, Diagnosis, Drained, ExtendError, FencingToken, Holder,
     LockParams, NodeReports, OptionsError, OwnerId, Record, RecordCopying, ReleaseError,
@@ -212,6 +212,9 @@ pub(crate) trait Backend: Send + Sync {
     fn before_retry(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
+
+    /// The client's limit on the locks that it renews.
+    fn headroom(&self) -> &Headroom;
 
     /// How many attempts a recipe may have in flight without affecting other locks.
     fn max_fan_out(&self) -> usize {

@@ -8,8 +8,8 @@ pub(crate) mod loss;
 pub(crate) mod local_queue;
 pub(crate) mod slot_turns;
 mod abandoned;
+pub(crate) mod headroom;
 pub(crate) mod interface;
-mod headroom;
 mod batches;
 #[cfg(feature = "cli")]
 pub(crate) mod admit;

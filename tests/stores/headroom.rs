@@ -8,21 +8,28 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     limited::{Limited, Shape},
+    logs::Logs,
     model::{Fault, TTL},
     support::timing::{HOUR, MINUTE, MS, SECOND, SECS},
 };
 
-const SERIAL: Shape =
+pub(crate) const SERIAL: Shape =
     Shape { writers: 1, batch: 1, commit: Duration::from_millis(10), declared: 8 };
 const POOL: Shape = Shape { writers: 4, commit: Duration::from_millis(25), ..SERIAL };
 const GROUPED: Shape =
     Shape { writers: 1, batch: 10, commit: Duration::from_millis(80), declared: 32 };
 const SLOW: Shape = Shape { commit: Duration::from_millis(40), ..SERIAL };
-const DISTANT: Shape = Shape { writers: 1_000, commit: Duration::from_millis(250), ..SERIAL };
+pub(crate) const DISTANT: Shape =
+    Shape { writers: 1_000, commit: Duration::from_millis(250), ..SERIAL };
 const SHAPES: [Shape; 5] = [SERIAL, POOL, GROUPED, SLOW, DISTANT];
 
 /// Takes new locks for 20 s. Each of the `tasks` pauses after each call.
-async fn take_all(locker: &Locker, prefix: &str, tasks: usize, pause: Duration) -> Vec<LockGuard> {
+pub(crate) async fn take_all(
+    locker: &Locker,
+    prefix: &str,
+    tasks: usize,
+    pause: Duration,
+) -> Vec<LockGuard> {
     let guards = RefCell::new(Vec::new());
     let take = async |task: usize| {
         for index in 0..u32::MAX {
@@ -36,18 +43,27 @@ async fn take_all(locker: &Locker, prefix: &str, tasks: usize, pause: Duration) 
 }
 
 /// Takes `count` locks without waiting, and fails if one is refused.
-async fn take(locker: &Locker, prefix: &str, count: usize, tasks: usize) -> Vec<LockGuard> {
+pub(crate) async fn take(
+    locker: &Locker,
+    prefix: &str,
+    count: usize,
+    tasks: usize,
+) -> Vec<LockGuard> {
     let take = async |index| locker.try_acquire(&format!("{prefix}{index}")).await.unwrap();
     stream::iter(0..count).map(take).buffer_unordered(tasks).collect().await
 }
 
-async fn full_client() -> (Limited, Locker, Vec<LockGuard>) {
+pub(crate) async fn full_client() -> (Limited, Locker, Vec<LockGuard>) {
     let (store, locker) = Limited::connect(SERIAL).await;
     let guards = take_all(&locker, "held", 8, MS(0)).await;
     (store, locker, guards)
 }
 
-async fn assert_survive_half_speed(store: &Limited, guards: &[LockGuard], ttl: Duration) {
+pub(crate) async fn assert_survive_half_speed(
+    store: &Limited,
+    guards: &[LockGuard],
+    ttl: Duration,
+) {
     let shape = store.disk().shape;
     store.disk().shape.commit *= 2;
     sleep(3 * ttl).await;
@@ -63,7 +79,7 @@ async fn assert_keeps_granting(locker: &Locker, time: Duration) {
     }
 }
 
-fn assert_names_the_load(error: &AcquireError) {
+pub(crate) fn assert_names_the_load(error: &AcquireError) {
     assert!(error.is_no_quorum() && error.is_retryable(), "{error}");
     assert!(error.to_string().contains("renewing this client's"), "{error}");
 }
@@ -127,6 +143,22 @@ async fn full_client_reports_its_load_and_no_contention() {
     join_all((0..10).map(wait)).await;
     assert_eq!(store.model.holder("x"), None);
     assert!(locker.is_ready());
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_client_warns_once_with_the_number_and_the_remedy() {
+    let logs = Logs::default();
+    let _capture = logs.capture_warnings();
+    let (_store, locker, guards) = full_client().await;
+    drop(guards);
+    sleep(TTL).await;
+    let guards = take_all(&locker, "again", 8, MS(0)).await;
+    assert_names_the_load(&locker.try_acquire("x").await.unwrap_err());
+
+    let [warning] = logs.messages().try_into().unwrap();
+    let number = warning.split(' ').find_map(|word| word.parse::<usize>().ok()).unwrap();
+    assert!(number.abs_diff(guards.len()) < guards.len() / 4, "{warning}");
+    assert!(warning.contains("use a longer TTL"), "{warning}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -41,6 +41,10 @@ struct Commit {
 pub(crate) struct Disk {
     pub(crate) shape: Shape,
     pub(crate) stalled_until: Instant,
+    /// The most writes that have been in flight at once.
+    pub(crate) peak_writes: usize,
+    /// When each write in flight ends.
+    writes: Vec<Instant>,
     /// The last commit that each writer has planned.
     commits: Vec<Commit>,
 }
@@ -48,6 +52,15 @@ pub(crate) struct Disk {
 impl Disk {
     /// Returns when a new write will have been committed.
     fn enqueue(&mut self) -> Instant {
+        let end = self.plan_commit();
+        let now = Instant::now();
+        self.writes.retain(|end| *end > now);
+        self.writes.push(end);
+        self.peak_writes = self.peak_writes.max(self.writes.len());
+        end
+    }
+
+    fn plan_commit(&mut self) -> Instant {
         let now = Instant::now();
         let is_open = |commit: &&mut Commit| commit.start > now && commit.writes < self.shape.batch;
         if let Some(commit) = self.commits.iter_mut().find(is_open) {
@@ -76,11 +89,15 @@ impl Limited {
 
         let now = Instant::now();
         let commits = vec![Commit { start: now, end: now, writes: 0 }; shape.writers];
-        let disk = Disk { shape, stalled_until: now, commits };
+        let disk = Disk { shape, stalled_until: now, peak_writes: 0, writes: Vec::new(), commits };
         let store = Self { model: Model::default(), disk: Arc::new(Mutex::new(disk)) };
 
-        let locker = Locker::builder().store(store.clone()).connect().await.unwrap();
+        let locker = store.client().await;
         (store, locker)
+    }
+
+    pub(crate) async fn client(&self) -> Locker {
+        Locker::builder().store(self.clone()).connect().await.unwrap()
     }
 
     pub(crate) fn disk(&self) -> MutexGuard<'_, Disk> {

@@ -13,6 +13,8 @@
 
 #[path = "../support/mod.rs"]
 mod support;
+#[path = "../support/logs.rs"]
+mod logs;
 
 mod model;
 mod directory;
@@ -26,6 +28,9 @@ mod outages;
 mod slow;
 mod limited;
 mod headroom;
+mod reserve;
+mod slots;
+mod ordinary;
 mod memory;
 mod polling;
 #[cfg(any(feature = "mysql", feature = "sqlite"))]

@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     backend::{
+        headroom::Headroom,
         interface::{
             Backend, Grant, INSPECT_ONLY, Occupancy, Pending, PolledLock, READ_ONLY, RecordKind,
             States,
@@ -164,6 +165,10 @@ impl Backend for EtcdBackend {
 
     fn nodes(&self) -> Vec<&StatusReceiver> {
         self.0.nodes.iter().collect()
+    }
+
+    fn headroom(&self) -> &Headroom {
+        &self.0.renewals.headroom
     }
 
     fn quorum_size(&self) -> usize {

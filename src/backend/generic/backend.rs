@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     backend::{
+        headroom::Headroom,
         interface::{
             Backend, Change, Grant, INSPECT_ONLY, Occupancy, Pending, PolledLock, READ_ONLY,
             RecordKind, States,
@@ -113,6 +114,10 @@ impl Backend for GenericBackend {
 
     fn nodes(&self) -> Vec<&StatusReceiver> {
         vec![&self.0.node]
+    }
+
+    fn headroom(&self) -> &Headroom {
+        &self.0.renewals.headroom
     }
 
     fn quorum_size(&self) -> usize {

@@ -3,8 +3,7 @@
 //! An *operation* is a short sequence of calls. It runs as a task, so a caller that is cancelled or no
 //! longer polled neither interrupts a write nor keeps a connection busy.
 //!
-//! Acquisitions, renewals, releases and background releases have separate limits, and acquisitions
-//! wait for queued renewals.
+//! An operation first waits for one of the [`Slots`] of its class.
 
 use std::{
     pin::{Pin, pin},
@@ -13,12 +12,18 @@ use std::{
 };
 
 use tokio::{
-    sync::{Notify, Semaphore, SemaphorePermit, oneshot},
+    sync::{Notify, Semaphore, oneshot},
     time::timeout,
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{erased::ErasedStore, outage::Evidence, retries::Retries};
+pub(super) use super::shares::Class;
+use super::{
+    erased::ErasedStore,
+    outage::Evidence,
+    retries::Retries,
+    slots::{Slot, Slots},
+};
 use crate::{
     backend::{
         capacity::{self, InFlight, Permit},
@@ -39,17 +44,6 @@ pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(50);
 /// How often an operation repeats a write that conflicts, before it fails.
 pub(super) const TRIES: usize = 8;
-
-/// Each class has its own slots, so that a burst or a stall in one cannot crowd out the others.
-#[derive(Clone, Copy)]
-pub(super) enum Class {
-    Acquire,
-    /// Releases, tickets and job records, for which a caller waits.
-    Holder,
-    Renewal,
-    /// Background releases.
-    Cleanup,
-}
 
 impl Class {
     /// The class under which the node's status reports the operation.
@@ -90,10 +84,7 @@ pub(super) struct Calls {
     succeeded: Mutex<Moment>,
     status: Weak<StatusSender>,
     in_flight: Arc<InFlight>,
-    acquire_slots: Semaphore,
-    holder_slots: Semaphore,
-    renewal_slots: Semaphore,
-    cleanup_slots: Semaphore,
+    pub(super) slots: Slots,
     /// Limits the calls that have outlasted their slots, because each may occupy a connection.
     overdue: Semaphore,
 }
@@ -106,7 +97,7 @@ pub(super) struct Timed {
 }
 
 impl Calls {
-    /// Wraps `store`, with a separate concurrency limit for each class of operation.
+    /// Wraps `store`, with the limits on concurrency that `profile` sets.
     pub(super) fn new(
         store: Box<dyn ErasedStore>,
         profile: Profile,
@@ -115,7 +106,6 @@ impl Calls {
         node_timeout: Duration,
         environment: &Environment,
     ) -> Self {
-        let slots = || Semaphore::new(profile.concurrency);
         let renewals = profile.renewal_concurrency();
         Self {
             store,
@@ -130,10 +120,7 @@ impl Calls {
             succeeded: Mutex::default(),
             status: Arc::downgrade(status),
             in_flight,
-            acquire_slots: slots(),
-            holder_slots: slots(),
-            renewal_slots: Semaphore::new(renewals),
-            cleanup_slots: slots(),
+            slots: Slots::new(environment.clock, &profile),
             // Limits the slow renewals that have freed their slots, but are still running.
             overdue: Semaphore::new(renewals),
             profile,
@@ -189,7 +176,7 @@ impl Calls {
                 biased;
                 // The caller was cancelled before the operation started.
                 () = sender.closed() => return,
-                slot = timeout(max_wait_for_slot, this.slot(class)) => slot,
+                slot = timeout(max_wait_for_slot, this.slots.take(class, max_wait_for_slot)) => slot,
             };
 
             let operation = pin!(operation);
@@ -214,18 +201,19 @@ impl Calls {
     /// a timeout if no such permit is free.
     async fn run_in_slot<T>(
         &self,
-        slot: Option<SemaphorePermit<'_>>,
+        slot: Slot<'_>,
         limit: Duration,
         mut operation: Pin<&mut impl Future<Output = Result<T, NodeFailure>>>,
     ) -> Result<T, NodeFailure> {
-        if let Ok(result) = timeout(limit, &mut operation).await {
+        let timely = timeout(limit, &mut operation).await;
+        slot.finish(matches!(timely, Ok(Ok(_))));
+        if let Ok(result) = timely {
             return result;
         }
 
         let Ok(_overdue) = self.overdue.try_acquire() else {
             return Err(NodeFailure::Timeout { after: limit });
         };
-        drop(slot);
         operation.await
     }
 
@@ -238,20 +226,6 @@ impl Calls {
         let key = key.to_owned();
         let watch = self.spawner.spawn(async move { this.store.changed(&key, seen).await });
         AbortOnDropHandle::new(watch).await.ok();
-    }
-
-    async fn slot(&self, class: Class) -> Option<SemaphorePermit<'_>> {
-        match class {
-            Class::Renewal => self.renewal_slots.acquire().await.ok(),
-            Class::Holder => self.holder_slots.acquire().await.ok(),
-            Class::Cleanup => self.cleanup_slots.acquire().await.ok(),
-            Class::Acquire => {
-                let slot = self.acquire_slots.acquire().await.ok();
-                // Queued renewals go first, because a store with one writer serves all classes alike.
-                drop(self.renewal_slots.acquire().await);
-                slot
-            }
-        }
     }
 
     /// The failure of an operation that could not start. A store that has completed none for `waited`
@@ -352,6 +326,7 @@ impl Timed {
         expected: Option<u64>,
     ) -> Result<Option<u64>, NodeFailure> {
         self.calls.written.notify_one();
+        let sent = self.calls.clock.now();
         let written = self.call(put, Access::Put).await?;
         let Some(version) = written else { return Ok(None) };
 
@@ -361,6 +336,7 @@ impl Timed {
             return Err(NodeFailure::Rejected { message });
         }
         self.calls.retries.record(Evidence::Stored);
+        self.calls.slots.write_succeeded(sent);
         Ok(Some(version))
     }
 

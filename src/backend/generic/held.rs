@@ -75,7 +75,7 @@ impl interface::Lease for HeldLock {
             }
 
             let after = self.remaining().min(call_timeout(&params));
-            let request = self.lease.request_extension(Class::Renewal, params.ttl);
+            let request = self.lease.request_extension(params.ttl, after);
             let reply =
                 timeout(after, request).await.unwrap_or(Err(NodeFailure::Timeout { after }));
             if let Err(cause) = &reply {

@@ -32,11 +32,11 @@ pub(super) struct Lease {
 
 impl Lease {
     /// Keeps the lock for at least `ttl`. Returns the time at which the request was sent, or `None`
-    /// if the lock is lost.
+    /// if the lock is lost. The request waits up to `max_wait_for_slot`, and the most urgent goes first.
     pub(super) async fn request_extension(
         &self,
-        class: Class,
         ttl: Duration,
+        max_wait_for_slot: Duration,
     ) -> Result<Option<Moment>, NodeFailure> {
         let tracked = Arc::clone(&self.claim.0);
         // A later release must be retried for as long as the extended entry can last.
@@ -64,12 +64,11 @@ impl Lease {
             }
         };
 
-        // Wait for one of the concurrency slots of `class` for as long as the lease is valid. A slow
-        // renewal frees its slot for other locks.
-        let max_wait_for_slot = self.remaining();
+        // A slow renewal frees its slot for other locks.
         let max_time_in_slot = Some(slow_after);
-        let written =
-            calls.run_with_slot_limit(class, max_wait_for_slot, max_time_in_slot, renew).await?;
+        let written = calls
+            .run_with_slot_limit(Class::Renewal, max_wait_for_slot, max_time_in_slot, renew)
+            .await?;
         Ok(written.map(|written| written.sent))
     }
 
@@ -91,13 +90,17 @@ impl Deref for Lease {
 }
 
 impl Renewable for Lease {
+    fn borrowed_slots(&self) -> usize {
+        self.claim.0.claims.calls.slots.borrowed()
+    }
+
     /// Makes one attempt to renew the lease, and applies the result to its timer. A failed renewal
     /// stays due, so the scheduler repeats it.
     async fn renew(&self) {
         let tracked = &self.claim.0;
         let node = tracked.node();
         let request = async {
-            self.request_extension(Class::Renewal, self.params.ttl).await.inspect_err(|cause| {
+            self.request_extension(self.params.ttl, self.remaining()).await.inspect_err(|cause| {
                 tracing::debug!(
                     %node,
                     lock = tracked.name(),

@@ -16,6 +16,8 @@
 pub(crate) mod erased;
 mod outage;
 mod retries;
+mod shares;
+mod slots;
 mod calls;
 mod monitor;
 mod holder;

@@ -40,8 +40,8 @@ use crate::{
     types::{Drained, NodeFailure, NodeName, OwnerId, millis},
 };
 
-/// The most renewals that queue for each of their slots, and therefore precede an acquisition. That queue
-/// is not ordered by expiry, so a long one would endanger the locks with short TTLs.
+/// The most renewals that the scheduler starts for each of their own slots. The others stay due, where
+/// it notices if they are late.
 const QUEUED_RENEWALS: usize = 8;
 /// Acquisitions fail at once if renewals are late, and exceed this multiple of the store's concurrency.
 const MAX_BACKLOG: usize = 16;
@@ -270,11 +270,11 @@ fn start_renewals(calls: &Calls, is_backlogged: Arc<AtomicBool>) -> Renewals<Lea
     let max_backlog = calls.profile.concurrency.saturating_mul(MAX_BACKLOG);
     let pause_grants = move |backlog| is_backlogged.store(backlog > max_backlog, Ordering::Relaxed);
 
-    // The scheduler starts several renewals per slot, which queue ahead of acquisitions.
+    // The scheduler starts several renewals per slot, so that their queue slows acquisitions down.
     // `headroom` delays new locks while renewals use most of the slots' capacity.
     let renewal_slots = calls.profile.renewal_concurrency();
     let max_renewals = renewal_slots.saturating_mul(QUEUED_RENEWALS).min(max_backlog);
-    let headroom = Headroom::new(calls.clock, renewal_slots);
+    let headroom = Headroom::new(calls.clock, renewal_slots).with_remedy(calls.profile.remedy);
 
     Renewals::start(&calls.spawner, max_renewals, headroom, pause_grants)
 }

@@ -11,6 +11,10 @@ use crate::{runtime::Moment, types::LockParams};
 /// acquisitions that were in flight when the limit was reached.
 const MAX_PASS: f64 = 0.27;
 
+/// The bounds of the number of locks by which elections and jobs can exceed the limit.
+const MIN_RESERVE: usize = 4;
+const MAX_RESERVE: usize = 16;
+
 /// Older renewals no longer describe the server.
 const MAX_SAMPLE_AGE: Duration = Duration::from_secs(5);
 /// Several windows on every backend.
@@ -39,14 +43,18 @@ impl Demand {
         }
     }
 
-    /// Whether one pass over these leases takes too much of their TTL.
-    pub(super) fn exceeds(self, window: usize, latency: Duration) -> bool {
+    /// The size of the reserve if these leases are the limit. A low limit has less margin.
+    pub(super) fn reserve(self) -> usize {
+        self.leases.div_ceil(16).clamp(MIN_RESERVE, MAX_RESERVE)
+    }
+
+    /// Whether one pass over these leases takes too much of their TTL, if each adds `cost` to it.
+    pub(super) fn exceeds(self, window: usize, cost: Duration) -> bool {
         // Fewer leases never wait for each other, however slow the server is.
         if self.leases <= window {
             return false;
         }
-        let window = f64::from(u32::try_from(window).unwrap_or(u32::MAX));
-        self.expiry_rate * latency.as_secs_f64() / window > MAX_PASS
+        self.expiry_rate * cost.as_secs_f64() > MAX_PASS
     }
 }
 
@@ -55,11 +63,19 @@ impl Demand {
 struct Sample {
     sent: Moment,
     confirmed: Moment,
+    /// How many renewals could be in flight.
+    window: usize,
 }
 
 impl Sample {
     fn latency(self) -> Duration {
         self.confirmed.since(self.sent)
+    }
+
+    /// The time that the renewal adds to a pass.
+    fn cost(self) -> Duration {
+        let window = u32::try_from(self.window).unwrap_or(u32::MAX);
+        self.latency().checked_div(window).unwrap_or_default()
     }
 
     fn overlaps(self, other: Self) -> bool {
@@ -72,12 +88,12 @@ impl Sample {
 pub(super) struct Samples(VecDeque<Sample>);
 
 impl Samples {
-    pub(super) fn record(&mut self, sent: Moment, confirmed: Moment) {
+    pub(super) fn record(&mut self, sent: Moment, confirmed: Moment, window: usize) {
         self.expire(confirmed);
         if self.0.len() == MAX_SAMPLES {
             self.0.pop_front();
         }
-        self.0.push_back(Sample { sent, confirmed });
+        self.0.push_back(Sample { sent, confirmed, window });
     }
 
     pub(super) fn expire(&mut self, now: Moment) {
@@ -86,17 +102,17 @@ impl Samples {
         }
     }
 
-    /// The mean latency, or `None` without evidence.
+    /// The mean time that a renewal adds to a pass, or `None` without evidence.
     ///
     /// A stall delays all the renewals in flight. The slowest renewal, and those that were in flight
     /// with it, therefore do not count.
-    pub(super) fn latency(&self) -> Option<Duration> {
+    pub(super) fn cost(&self) -> Option<Duration> {
         let slowest = *self.0.iter().max_by_key(|sample| sample.latency())?;
 
         let mut total = Duration::ZERO;
         let mut count = 0_u32;
         for sample in self.0.iter().filter(|sample| !sample.overlaps(slowest)) {
-            total = total.saturating_add(sample.latency());
+            total = total.saturating_add(sample.cost());
             count = count.saturating_add(1);
         }
         total.checked_div(count)

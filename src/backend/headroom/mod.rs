@@ -13,13 +13,24 @@
 //! request leaves its local queue. After a refusal, Redis waits in its own retry loop, and the other
 //! backends in [`Headroom::admit`].
 //!
+//! While the state is full, elections and jobs can take a few more locks from the
+//! [reserve](Headroom::reserve).
+//!
 //! Mutual exclusion does not depend on this module.
 
 mod load;
 
-use std::{future::pending, time::Duration};
+use std::{
+    future::pending,
+    sync::{Arc, Once},
+    time::Duration,
+};
 
-use tokio::{task::yield_now, time::timeout};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    task::yield_now,
+    time::timeout,
+};
 
 pub(crate) use self::load::Demand;
 use self::load::Samples;
@@ -31,10 +42,30 @@ use crate::{
 /// An evaluation reads all samples, so it must not follow every reply.
 const EVALUATION_INTERVAL: Duration = Duration::from_millis(20);
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+/// The next step for a client at its limit, on every backend.
+pub(crate) const REMEDY: &str = "hold fewer locks per client, or use a longer TTL";
+
+#[derive(Debug)]
 enum State {
     Open,
-    Full { leases: usize },
+    /// Each full state has a new reserve, because the earlier locks have fitted within the limit.
+    Full {
+        leases: usize,
+        reserve: Arc<Semaphore>,
+    },
+}
+
+impl State {
+    fn is_open(&self) -> bool {
+        matches!(self, Self::Open)
+    }
+
+    fn reserve(&self) -> Option<Arc<Semaphore>> {
+        match self {
+            Self::Full { reserve, .. } => Some(Arc::clone(reserve)),
+            Self::Open => None,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -43,44 +74,66 @@ pub(crate) struct Headroom {
     window: usize,
     state: watch::Sender<State>,
     measurement: Mutex<Measurement>,
+    remedy: &'static str,
+    warning: Once,
 }
 
 #[derive(Debug, Default)]
 struct Measurement {
     samples: Samples,
-    latency: Option<Duration>,
+    cost: Option<Duration>,
     next_evaluation: Moment,
 }
 
 impl Headroom {
     pub(crate) fn new(clock: Clock, window: usize) -> Self {
         let state = watch::Sender::new(State::Open);
-        Self { clock, window, state, measurement: Mutex::default() }
+        let measurement = Mutex::default();
+        Self { clock, window, state, measurement, remedy: REMEDY, warning: Once::new() }
     }
 
-    /// Records a renewal that the server has just confirmed.
-    pub(crate) fn record(&self, sent: Moment) {
-        self.measurement.lock().samples.record(sent, self.clock.now());
+    /// Replaces the next step in the warning, for a backend whose limit can be raised.
+    pub(crate) fn with_remedy(self, remedy: &'static str) -> Self {
+        Self { remedy, ..self }
+    }
+
+    /// Records a renewal that the server has just confirmed, while renewals could use `borrowed`
+    /// slots beyond the window.
+    pub(crate) fn record(&self, sent: Moment, borrowed: usize) {
+        let window = self.window.saturating_add(borrowed);
+        self.measurement.lock().samples.record(sent, self.clock.now(), window);
     }
 
     /// Decides the state. `outstanding` is the number of renewals that are due or in flight.
     pub(crate) fn update(&self, demand: Demand, outstanding: usize) {
-        let was_full = *self.state.borrow() != State::Open;
+        let was_full = !self.state.borrow().is_open();
         // Locks that are released before their first renewal never fill the window.
         if !was_full && outstanding < self.window {
             return;
         }
 
-        let latency = self.latency();
-        let is_full = latency.is_some_and(|latency| demand.exceeds(self.window, latency));
+        let cost = self.cost();
+        let is_full = cost.is_some_and(|cost| demand.exceeds(self.window, cost));
         let leases = demand.leases;
         if is_full && !was_full {
-            tracing::debug!(leases, ?latency, "renewals leave no room for new locks");
-            self.state.send_replace(State::Full { leases });
+            tracing::debug!(leases, ?cost, "renewals leave no room for new locks");
+            self.warn_once(leases);
+            let reserve = Arc::new(Semaphore::new(demand.reserve()));
+            self.state.send_replace(State::Full { leases, reserve });
         } else if was_full && !is_full {
-            tracing::debug!(leases, ?latency, "renewals leave room for new locks again");
+            tracing::debug!(leases, ?cost, "renewals leave room for new locks again");
             self.state.send_replace(State::Open);
         }
+    }
+
+    fn warn_once(&self, leases: usize) {
+        self.warning.call_once(|| {
+            tracing::warn!(
+                "this client holds {leases} locks and cannot renew more, so new locks wait or fail \
+                 until it releases some; {}",
+                self.remedy
+            );
+        });
     }
 
     /// Ends all waits, because the scheduler is idle or has stopped, and makes no more updates.
@@ -88,15 +141,15 @@ impl Headroom {
         self.state.send_replace(State::Open);
     }
 
-    fn latency(&self) -> Option<Duration> {
+    fn cost(&self) -> Option<Duration> {
         let now = self.clock.now();
         let mut measurement = self.measurement.lock();
         if now >= measurement.next_evaluation {
             measurement.samples.expire(now);
-            measurement.latency = measurement.samples.latency();
+            measurement.cost = measurement.samples.cost();
             measurement.next_evaluation = now.plus(EVALUATION_INTERVAL);
         }
-        measurement.latency
+        measurement.cost
     }
 
     /// Fails if there is no room for a lock with these parameters.
@@ -110,7 +163,7 @@ impl Headroom {
     /// The failure for new locks, if there is no room for them.
     pub(crate) fn refusal(&self) -> Option<NodeFailure> {
         match *self.state.borrow() {
-            State::Full { leases } => Some(NodeFailure::RenewalLoad { leases }),
+            State::Full { leases, .. } => Some(NodeFailure::RenewalLoad { leases }),
             State::Open => None,
         }
     }
@@ -125,6 +178,22 @@ impl Headroom {
             }
             if state.changed().await.is_err() {
                 return pending().await;
+            }
+        }
+    }
+
+    /// Resolves once there is no room for new locks, but the reserve has room for one. The caller
+    /// may then ignore the load, and keeps the permit for as long as it holds the lock.
+    pub(crate) async fn reserve(&self) -> OwnedSemaphorePermit {
+        let mut state = self.state.subscribe();
+        loop {
+            let reserve = state.borrow_and_update().reserve();
+            let permit = async { reserve?.acquire_owned().await.ok() };
+            tokio::select! {
+                biased;
+                Ok(()) = state.changed() => {}
+                Some(permit) = permit => return permit,
+                else => return pending().await,
             }
         }
     }
@@ -172,7 +241,7 @@ impl Headroom {
 
         let mut state = self.state.subscribe();
         // Boxed, because every acquisition would otherwise pay for the size of this future.
-        Box::pin(timeout(left, state.wait_for(|state| *state == State::Open))).await.is_ok()
+        Box::pin(timeout(left, state.wait_for(State::is_open))).await.is_ok()
     }
 }
 

@@ -25,6 +25,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) trait Renewable: Deref<Target = LeaseTimer> + Send + Sync + 'static {
     /// Renews the lease. After a failure, the next scan calls this again.
     fn renew(&self) -> impl Future<Output = ()> + Send;
+
+    /// How many renewals the backend currently sends at once, beyond the window of its [`Headroom`].
+    fn borrowed_slots(&self) -> usize {
+        0
+    }
 }
 
 impl<L: Renewable> Expiring for L {
@@ -285,7 +290,7 @@ impl<L: Renewable> Scheduler<L> {
 
                 let sent = lease.confirmed_at();
                 if sent > previous {
-                    headroom.record(sent);
+                    headroom.record(sent, lease.borrowed_slots());
                 }
                 drop(slot);
             });

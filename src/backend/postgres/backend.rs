@@ -7,6 +7,7 @@ use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use super::{connector::Connector, held::HeldLock, quarantine::Expectation, session::Session};
 use crate::{
     backend::{
+        headroom::Headroom,
         interface::{
             Backend, Grant, INSPECT_ONLY, Pending, PolledLock, READ_ONLY, RecordKind, States,
         },
@@ -112,6 +113,10 @@ impl Backend for PostgresBackend {
 
     fn nodes(&self) -> Vec<&StatusReceiver> {
         vec![&self.0.node]
+    }
+
+    fn headroom(&self) -> &Headroom {
+        &self.0.renewals.headroom
     }
 
     fn quorum_size(&self) -> usize {

@@ -16,8 +16,11 @@ use crate::runtime::lookup_timer::LookupTimer;
 pub struct Profile {
     /// The store's name in errors, logs and metrics, such as its address.
     pub name: String,
-    /// How many acquisitions may call the store at once. Renewals, releases and background releases
-    /// each have a separate limit of the same size, as do renewals whose replies are overdue. Defaults to 8.
+    /// How many acquisitions may call the store at once. Defaults to 8.
+    ///
+    /// Releases and background releases each have the same limit. Together with renewals, which go
+    /// first, these make at most four times as many calls at once. Renewals whose replies are overdue
+    /// have a separate limit of the same size.
     pub concurrency: usize,
     /// The most by which [`Stored::age`](super::Stored::age) understates the age of a record.
     /// Within this margin, client clocks decide when a period of
@@ -34,6 +37,8 @@ pub struct Profile {
     pub locality: Locality,
     /// Multiplies `concurrency` for renewals, on a store that combines them into batches.
     pub(crate) renewal_factor: usize,
+    /// The next step for a client that cannot renew more locks.
+    pub(crate) remedy: &'static str,
     /// The signal of the `MemoryStore` that this profile came from.
     pub(crate) changes: Option<Weak<ChangeSignal>>,
     pub(crate) lookups: LookupTimer,
@@ -69,12 +74,14 @@ impl Profile {
             inserts_first: false,
             locality: Locality::Shared,
             renewal_factor: 1,
+            remedy: "hold fewer locks per client, use a longer TTL, or raise the concurrency in \
+                     the store's Profile",
             changes: None,
             lookups: LookupTimer::default(),
         }
     }
 
-    /// How many renewals the client sends at once.
+    /// How many renewals the client can send at once without borrowing slots.
     pub(crate) fn renewal_concurrency(&self) -> usize {
         self.concurrency.saturating_mul(self.renewal_factor)
     }

@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span};
 
@@ -35,6 +36,8 @@ pub(crate) struct GuardContext {
     pub(in crate::client) held: Arc<HeldLocks>,
     /// The description and name of what the caller requested, if its locks have other names.
     pub(in crate::client) subject: Option<(&'static str, String)>,
+    /// Set in the context of a single guard, if its lock exceeds the limit on held locks.
+    _reserve: Option<OwnedSemaphorePermit>,
 }
 
 impl GuardContext {
@@ -43,7 +46,14 @@ impl GuardContext {
         held: Arc<HeldLocks>,
         subject: Option<(&'static str, String)>,
     ) -> Self {
-        Self { defaults, default_params: defaults.params(LockOptions::new()).ok(), held, subject }
+        let default_params = defaults.params(LockOptions::new()).ok();
+        Self { defaults, default_params, held, subject, _reserve: None }
+    }
+
+    /// Returns the context for one guard, which keeps `permit` until it is dropped.
+    pub(super) fn holding(&self, permit: OwnedSemaphorePermit) -> Self {
+        let context = Self::new(self.defaults, Arc::clone(&self.held), self.subject.clone());
+        Self { _reserve: Some(permit), ..context }
     }
 
     /// Merges `options` with the defaults and validates the result.

@@ -29,11 +29,12 @@ impl Locker {
         let deadline =
             if self.backend.can_split_votes() { deadline.max(after_retry) } else { deadline };
 
-        match self.outlast_quarantine::<FencedGuard>(name, deadline).await {
+        let locker = self.with_reserve();
+        match locker.outlast_quarantine::<FencedGuard>(name, deadline).await {
             // Permissions are no such cause, because an unfenced attempt declares the same keys.
             Err(error) if error.count_failures(NodeFailure::is_foreign_data) > 0 => {
                 tracing::debug!(lock = name, "unusable token counter; retrying without fencing");
-                self.outlast_quarantine(name, deadline).await
+                locker.outlast_quarantine(name, deadline).await
             }
             acquired => Ok(acquired?.map(G::from)),
         }

@@ -105,7 +105,7 @@ impl Locker {
     ) -> Result<(G, Hold), AcquireError> {
         self.warn_about_max_hold(name);
         let options = LockOptions::new().wait_timeout(self.context.defaults.election_wait);
-        let guard: G = self.acquire_as(name, &options).await?;
+        let guard: G = self.with_reserve().acquire_as(name, &options).await?;
 
         let fenced: &FencedGuard = guard.borrow();
         tracing::info!(name, token = %fenced.token(), "became leader");

@@ -14,7 +14,7 @@ use crate::{
     client::guard::{Guard, GuardContext, LockGuard, fenced_guard::FencedGuard},
     types::{
         AcquireError, Defaults, Drained, LockOptions, LockParams, OptionsError, RawKeyError,
-        check_name,
+        check_name, options::AtLimit,
     },
 };
 
@@ -52,6 +52,12 @@ impl Locker {
     /// Returns a handle whose errors and guards name `kind` and `name` instead of their own locks.
     pub(in crate::client) fn acquiring(&self, kind: &'static str, name: &str) -> Self {
         self.with_context(self.context.defaults, Some((kind, name.to_owned())))
+    }
+
+    /// Returns a handle for an election or a job, which may exceed the limit on held locks.
+    pub(in crate::client) fn with_reserve(&self) -> Self {
+        let defaults = Defaults { at_limit: AtLimit::UseReserve, ..self.context.defaults };
+        self.with_context(defaults, self.context.subject.clone())
     }
 
     fn with_context(&self, defaults: Defaults, subject: Option<(&'static str, String)>) -> Self {
@@ -200,15 +206,29 @@ impl Locker {
         params: &LockParams,
     ) -> Result<G, AcquireError> {
         check_name(name)?;
+        if self.context.defaults.at_limit == AtLimit::UseReserve && params.needs_headroom() {
+            // Boxed to keep the futures of other acquisitions small.
+            return Box::pin(self.acquire_with_reserve(name, params)).await;
+        }
         self.guarded(name, self.backend.acquire(name, params, G::IS_FENCED)).await
     }
 
-    /// Runs one of the caller's acquisitions, with its metrics, span and error message.
+    /// Like [`granted`](Self::granted), but returns a guard.
     pub(in crate::client) async fn guarded<G: Guard>(
         &self,
         name: &str,
         acquire: Pending<'_, Grant>,
     ) -> Result<G, AcquireError> {
+        let grant = self.granted(name, acquire).await?;
+        Ok(G::new(grant, Arc::clone(&self.context)))
+    }
+
+    /// Runs one of the caller's acquisitions, with its metrics, span and error message.
+    pub(super) async fn granted(
+        &self,
+        name: &str,
+        acquire: Pending<'_, Grant>,
+    ) -> Result<Grant, AcquireError> {
         check_runtime()?;
 
         let waiting = Waiting::new(name);
@@ -218,13 +238,12 @@ impl Locker {
         let grant = grant.unwrap_or(Err(AcquireError::ShutDown));
         waiting.ended(&grant);
 
-        let grant = grant.map_err(|mut error: AcquireError| {
+        grant.map_err(|mut error: AcquireError| {
             if let AcquireError::Contended(attempt) = &mut error {
                 attempt.nodes.context.is_held_locally = self.context.held.contains(name);
             }
             self.explain(error, name)
-        })?;
-        Ok(G::new(grant, Arc::clone(&self.context)))
+        })
     }
 
     pub(in crate::client) fn default_params(&self) -> Result<LockParams, OptionsError> {

@@ -6,6 +6,7 @@ pub(super) mod poller;
 pub(crate) mod loss_cause;
 pub(crate) mod run;
 mod acquire;
+mod reserve;
 pub(super) mod contention;
 mod tickets;
 

@@ -180,6 +180,15 @@ pub(crate) struct Defaults {
     pub(crate) inherits_max_hold: bool,
     pub(crate) fence_idle_ttl: Option<Duration>,
     pub(crate) release_in_background: bool,
+    pub(crate) at_limit: AtLimit,
+}
+
+/// What an acquisition does while the client's renewals leave no room for another lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AtLimit {
+    Wait,
+    /// For elections and jobs.
+    UseReserve,
 }
 
 impl Default for Defaults {
@@ -197,6 +206,7 @@ impl Default for Defaults {
             inherits_max_hold: true,
             fence_idle_ttl: None,
             release_in_background: false,
+            at_limit: AtLimit::Wait,
         }
     }
 }

@@ -36,6 +36,7 @@ use super::{
 };
 use crate::{
     backend::{
+        headroom::Headroom,
         interface::{
             Backend, Grant, INSPECT_ONLY, Occupancy, Pending, PolledLock, READ_ONLY, RecordKind,
             States,
@@ -358,6 +359,10 @@ impl Backend for RedisBackend {
 
     fn nodes(&self) -> Vec<&StatusReceiver> {
         self.quorum.drivers.iter().map(NodeDriver::view).collect()
+    }
+
+    fn headroom(&self) -> &Headroom {
+        &self.quorum.headroom
     }
 
     fn quorum_size(&self) -> usize {

@@ -447,7 +447,7 @@ impl Task {
         if let Some(verdict) = round.take_verdict() {
             if verdict == Verdict::Ours {
                 // A quorum has confirmed the renewal. Its latency shows how many locks the client can renew.
-                self.shared.headroom.record(round.started);
+                self.shared.headroom.record(round.started, 0);
             }
 
             // Cancel the round's timeout, and allow the lease's next renewal. If the timeout has already

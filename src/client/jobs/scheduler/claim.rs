@@ -47,6 +47,7 @@ impl Scheduler<'_> {
         occurrence: Occurrence,
         eligible: Eligible,
     ) -> Result<Option<Run>, AcquireError> {
+        let locker = self.locker.with_reserve();
         let mut delay = RETRY_DELAY;
         let mut has_warned = false;
         while self.now() < occurrence.next {
@@ -54,7 +55,7 @@ impl Scheduler<'_> {
             let acquired = tokio::select! {
                 biased;
                 () = self.stopping.cancelled() => return Err(AcquireError::ShutDown),
-                acquired = self.locker.acquire_as(self.name, &options) => acquired,
+                acquired = locker.acquire_as(self.name, &options) => acquired,
             };
             let claimed = match acquired {
                 Ok(guard) => self.choose_run(guard, occurrence, eligible).await,

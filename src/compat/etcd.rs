@@ -26,6 +26,7 @@ use std::{
 
 pub use etcd_client;
 use etcd_client::ConnectOptions;
+use futures::FutureExt;
 use tokio_util::sync::CancellationToken;
 
 use super::with_lock::WithLockError;
@@ -63,7 +64,7 @@ impl Etcd {
     pub async fn connect<U: AsRef<str>>(
         urls: impl IntoIterator<Item = U>,
     ) -> Result<Self, ConnectError> {
-        Locker::builder().nodes(urls).connect_etcd(None).await.map(Self)
+        Locker::builder().nodes(urls).connect_etcd(None).boxed().await.map(Self)
     }
 
     /// Connects to the members of a cluster: `[http://][user:password@]host:port`, or `etcd://` URLs.
@@ -81,7 +82,7 @@ impl Etcd {
         urls: impl IntoIterator<Item = U>,
         options: ConnectOptions,
     ) -> Result<Self, ConnectError> {
-        Locker::builder().nodes(urls).connect_etcd(Some(&options)).await.map(Self)
+        Locker::builder().nodes(urls).connect_etcd(Some(&options)).boxed().await.map(Self)
     }
 
     /// Acquires the lock, waiting for at most 30 s. Waiters are served in order of arrival.
@@ -127,7 +128,7 @@ impl Etcd {
         name: &str,
         options: LockOptions,
     ) -> Result<EtcdGuard, AcquireError> {
-        self.0.acquire_as(name, &options).await
+        self.0.acquire_as(name, &options).boxed().await
     }
 
     /// Acquires the lock, runs `body` while it is held, and releases it.

@@ -2,6 +2,8 @@
 
 use std::{borrow::Borrow, ops::ControlFlow, pin::pin, time::Duration};
 
+use futures::FutureExt;
+
 use crate::{
     client::{
         builder::LockerBuilder,
@@ -50,7 +52,7 @@ impl Locker {
         resource: &str,
         options: LockOptions,
     ) -> Result<LockGuard, AcquireError> {
-        self.acquire_as(resource, &options).await
+        self.acquire_as(resource, &options).boxed().await
     }
 
     /// Equivalent to `with_options(options).acquire_fenced(resource)`.
@@ -60,7 +62,7 @@ impl Locker {
         resource: &str,
         options: LockOptions,
     ) -> Result<FencedGuard, AcquireError> {
-        self.acquire_as(resource, &options).await
+        self.acquire_as(resource, &options).boxed().await
     }
 
     /// Like [`lead_with`](Self::lead_with), but `term` can mutate its captures and start a new term.
@@ -84,9 +86,9 @@ impl Locker {
         mut term: impl AsyncFnMut(&mut G) -> ControlFlow<T>,
     ) -> Result<T, LeadError> {
         loop {
-            let (mut guard, hold) = self.win_election::<G>(name).await?;
+            let (mut guard, hold) = self.win_election::<G>(name).boxed().await?;
             let ended = while_held(&hold.lease, pin!(term(&mut guard))).await;
-            step_down(&hold, guard.into(), ended.is_none()).await;
+            step_down(&hold, guard.into(), ended.is_none()).boxed().await;
             if let Some(ControlFlow::Break(value)) = ended {
                 return Ok(value);
             }

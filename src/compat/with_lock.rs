@@ -2,6 +2,8 @@
 
 use std::pin::pin;
 
+use futures::FutureExt;
+
 use crate::{
     client::{
         guard::{Guard, LockGuard},
@@ -117,10 +119,11 @@ impl Locker {
         options: LockOptions,
         body: impl AsyncFnOnce(&mut G) -> T,
     ) -> Result<T, WithLockError<T>> {
-        let mut guard: G = self.acquire_as(name, &options).await.map_err(WithLockError::Acquire)?;
+        let mut guard: G =
+            self.acquire_as(name, &options).boxed().await.map_err(WithLockError::Acquire)?;
         let lease = guard.borrow().lend();
         let value = while_held(&lease, pin!(body(&mut guard))).await;
-        let released = guard.into().release().await;
+        let released = guard.into().release().boxed().await;
         match (value, released) {
             (Some(value), Ok(())) => Ok(value),
             (Some(value), Err(error)) => Err(WithLockError::Release { value, error }),

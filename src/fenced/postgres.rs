@@ -25,6 +25,7 @@
 
 pub use tokio_postgres;
 
+use futures::FutureExt;
 use tokio_postgres::{Transaction, types::Type};
 
 pub use super::sql::{CHECK, MIGRATION};
@@ -69,6 +70,7 @@ pub async fn check(
     let presented = sql::parameter(token).ok_or(CheckError::TooLarge { presented: token })?;
     let rows = transaction
         .query_typed(CHECK, &[(&resource, Type::TEXT), (&presented, Type::INT8)])
+        .boxed()
         .await?;
     let row = rows.first().ok_or(CheckError::NotRecorded)?;
     Ok(sql::compare(token, row.try_get(0)?)?)

@@ -15,10 +15,12 @@ pub(crate) mod race;
 pub(crate) mod resolver;
 pub(crate) mod dial;
 pub(crate) mod lookup_timer;
+pub(crate) mod boxed;
 
 // The items that many modules use.
 pub(crate) use self::{
     backoff::Backoff,
+    boxed::boxed_sync,
     clock::{Clock, Moment, due_after},
     future_set::FutureSet,
     mutex::{Mutex, MutexGuard},

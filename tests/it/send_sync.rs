@@ -1,11 +1,11 @@
 //! Checks the auto traits of public types and futures, and the redaction of owner IDs.
 
-use std::{ops::ControlFlow, time::Duration};
+use std::{ops::ControlFlow, rc::Rc, time::Duration};
 
 use quorumlock::{
-    AcquireError, AllGuard, ConnectError, ExtendError, FencedGuard, FencingToken, LeadError,
-    LockGuard, LockOptions, Locker, LockerBuilder, NodeEvents, NodeStatus, Once, OnceError,
-    OptionsError, OwnerId, ReleaseError, RunError,
+    AcquireError, AllGuard, ConnectError, Election, ExtendError, FencedGuard, FencingToken,
+    LeadError, LockGuard, LockOptions, Locker, LockerBuilder, NodeEvents, NodeStatus, Once,
+    OnceError, OptionsError, OwnerId, ReleaseError, RunError, Schedule,
     fenced::{
         StaleToken,
         memory::Resources,
@@ -21,13 +21,16 @@ fn is_error<T: std::error::Error + Send + Sync + 'static>() {}
 fn is_send<T: Send>(value: T) {
     drop(value);
 }
+fn is_sync<T: Sync>(value: T) {
+    drop(value);
+}
 
 #[test]
 fn all_types_can_be_shared_between_threads() {
     is_shareable::<Locker>();
     is_shareable::<LockerBuilder>();
     is_shareable::<LockGuard>();
-    is_shareable::<quorumlock::Election>();
+    is_shareable::<Election>();
     is_shareable::<AllGuard>();
     is_shareable::<AllGuard<FencedGuard>>();
     is_shareable::<NodeStatus>();
@@ -115,6 +118,48 @@ fn every_released_future_is_send(locker: Locker) {
         lead.await?;
         Ok::<_, Box<dyn std::error::Error>>(())
     });
+}
+
+/// A compile-time check that is never called.
+fn every_local_wait_is_sync(
+    locker: &Locker,
+    guard: &LockGuard,
+    all: &AllGuard,
+    election: &Election,
+) {
+    is_sync(locker.shutdown());
+    is_sync(guard.lost());
+    is_sync(guard.at_risk());
+    is_sync(guard.run(async {}));
+    is_sync(all.lost());
+    is_sync(all.run(async {}));
+    is_sync(election.changed(None));
+    is_sync(election.resign());
+}
+
+/// A compile-time check that closures and futures need not be `Send`.
+fn every_scope_accepts_local_data(locker: &Locker, guard: &LockGuard, all: &AllGuard) {
+    let local = Rc::new(());
+    let work = async || Ok::<_, RunError>(Rc::clone(&local)).map(drop);
+    let hourly = || Schedule::every(Duration::from_secs(3_600));
+
+    drop(locker.run("a", async |_| work().await));
+    drop(locker.try_run("a", async |_| work().await));
+    drop(locker.with_lock("a", LockOptions::new(), async |_| work().await));
+    drop(locker.once("a", Duration::MAX, async |_| work().await));
+    drop(locker.once_per("a", Duration::MAX, async |_| work().await));
+    drop(locker.lead("a", async |_| ControlFlow::Break(work().await)));
+    drop(locker.lead_with("a", async |_| work().await));
+    drop(locker.schedule("a", hourly(), async |_, _| work().await));
+    drop(locker.schedule_until("a", hourly(), work(), async |_, _| work().await));
+    drop(guard.run(work()));
+    drop(all.run(work()));
+}
+
+#[test]
+fn boxes_keep_the_bounds_of_futures() {
+    let _: fn(&Locker, &LockGuard, &AllGuard, &Election) = every_local_wait_is_sync;
+    let _: fn(&Locker, &LockGuard, &AllGuard) = every_scope_accepts_local_data;
 }
 
 /// A compile-time check that is never called.

@@ -1,5 +1,7 @@
 //! Prepares a change of the node list from two configurations.
 
+use futures::FutureExt;
+
 use super::{
     LockerBuilder,
     scheme::{BackendKind, select_backend},
@@ -39,7 +41,7 @@ impl LockerBuilder {
     /// ```
     #[doc(hidden)]
     pub async fn prepare_reset(self, old: Self) -> Result<FleetReset, ResetError> {
-        FleetReset::prepare(old.node_list()?, self.node_list()?).await
+        FleetReset::prepare(old.node_list()?, self.node_list()?).boxed().await
     }
 
     fn node_list(mut self) -> Result<NodeList, ConnectError> {

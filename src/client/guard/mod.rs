@@ -21,7 +21,7 @@ use crate::{
         interface::{Grant, Lease},
         loss,
     },
-    runtime::is_in_runtime,
+    runtime::{boxed_sync, is_in_runtime},
     types::{
         Defaults, ExtendError, FencingToken, LockOptions, LockParams, NodeFailure, NodeOutcome,
         NodeReports, OptionsError, OwnerId, ReleaseError, validity::valid_for,
@@ -74,7 +74,7 @@ impl GuardContext {
 }
 
 /// The guard types, so that each recipe is written once for all of them.
-pub(crate) trait Guard: Borrow<LockGuard> + Into<LockGuard> {
+pub(crate) trait Guard: Borrow<LockGuard> + Into<LockGuard> + Send + 'static {
     const IS_FENCED: bool;
 
     fn new(grant: Grant, context: Arc<GuardContext>) -> Self;
@@ -203,7 +203,7 @@ impl LockGuard {
     ///
     /// Cancel safe.
     pub async fn lost(&self) {
-        loss::lost(&*self.lease).await;
+        boxed_sync(loss::lost(&*self.lease)).await;
     }
 
     /// Returns a token that is cancelled when this guard is released, dropped or detached, or when
@@ -256,19 +256,22 @@ impl LockGuard {
     ///
     /// Cancel safe.
     pub async fn at_risk(&self) -> Duration {
-        let listeners = self.lease.loss().listeners();
-        loop {
-            // Register before checking the flag, so that no notification is missed.
-            let failed = listeners.at_risk.notified();
-            if self.lease.loss().is_at_risk() {
-                return self.remaining();
+        boxed_sync(async move {
+            let listeners = self.lease.loss().listeners();
+            loop {
+                // Register before checking the flag, so that no notification is missed.
+                let failed = listeners.at_risk.notified();
+                if self.lease.loss().is_at_risk() {
+                    return self.remaining();
+                }
+                tokio::select! {
+                    biased;
+                    () = listeners.lost.cancelled() => return Duration::ZERO,
+                    () = failed => {}
+                }
             }
-            tokio::select! {
-                biased;
-                () = listeners.lost.cancelled() => return Duration::ZERO,
-                () = failed => {}
-            }
-        }
+        })
+        .await
     }
 
     /// Returns the fencing token, or `None` if the lock was acquired without one.

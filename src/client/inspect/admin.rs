@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    backend::interface::RecordKind,
+    backend::interface::{Pending, RecordKind},
     client::locker::{Locker, check_runtime},
     types::{
         AcquireError, Diagnosis, FailedAttempt, Holder, NodeReports, RecordCopying, check_name,
@@ -370,10 +370,12 @@ impl Locker {
     }
 
     /// Waits for a lazy client's first connections. Fails if the client cannot send requests.
-    pub(in crate::client) async fn wait_for_startup(&self) -> Result<(), AcquireError> {
-        check_runtime()?;
-        self.startup.wait(&*self.backend).await;
-        self.check_open()
+    pub(in crate::client) fn wait_for_startup(&self) -> Pending<'_, ()> {
+        Box::pin(async {
+            check_runtime()?;
+            self.startup.wait(&*self.backend).await;
+            self.check_open()
+        })
     }
 
     fn check_open(&self) -> Result<(), AcquireError> {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::FutureExt;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::{
@@ -91,43 +92,47 @@ impl Locker {
     /// # }
     /// ```
     pub async fn wait_until_ready(&self) -> Result<(), AcquireError> {
-        check_runtime()?;
-        let quorum = self.backend.quorum_size();
-        let started = self.clock.now();
-        let mut events = self.node_events();
-        let mut deadline = due_after(GRACE);
-        let mut quarantine_first_seen: Option<Instant> = None;
+        async move {
+            check_runtime()?;
+            let quorum = self.backend.quorum_size();
+            let started = self.clock.now();
+            let mut events = self.node_events();
+            let mut deadline = due_after(GRACE);
+            let mut quarantine_first_seen: Option<Instant> = None;
 
-        loop {
-            if let Some(closed) = self.backend.closed() {
-                return Err(closed);
-            }
-
-            let nodes = self.nodes();
-            match Readiness::of_quorum(&nodes, quorum) {
-                Readiness::Ready => return Ok(()),
-                // Postpone the deadline until `GRACE` after the quarantine ends. Do so only shortly after
-                // a quarantine is first seen, or a node that keeps losing data would prolong the wait
-                // forever.
-                Readiness::QuarantinedUntil(end) => {
-                    let first_seen = quarantine_first_seen.get_or_insert_with(Instant::now);
-                    if first_seen.elapsed() < EXTEND_DEADLINE_FOR {
-                        deadline = deadline.max(end.checked_add(GRACE).unwrap_or(end));
-                    }
+            loop {
+                if let Some(closed) = self.backend.closed() {
+                    return Err(closed);
                 }
-                Readiness::Joining | Readiness::Unavailable => {}
-            }
 
-            if Instant::now() >= deadline {
-                let nodes = self.readiness_reports(nodes);
-                let waited = self.clock.now().since(started);
-                let attempt = FailedAttempt { quorum, nodes, attempts: 1, waited };
-                return Err(AcquireError::NoQuorum(attempt));
-            }
+                let nodes = self.nodes();
+                match Readiness::of_quorum(&nodes, quorum) {
+                    Readiness::Ready => return Ok(()),
+                    // Postpone the deadline until `GRACE` after the quarantine ends. Do so only shortly after
+                    // a quarantine is first seen, or a node that keeps losing data would prolong the wait
+                    // forever.
+                    Readiness::QuarantinedUntil(end) => {
+                        let first_seen = quarantine_first_seen.get_or_insert_with(Instant::now);
+                        if first_seen.elapsed() < EXTEND_DEADLINE_FOR {
+                            deadline = deadline.max(end.checked_add(GRACE).unwrap_or(end));
+                        }
+                    }
+                    Readiness::Joining | Readiness::Unavailable => {}
+                }
 
-            // Check again when a node's state changes, or at the deadline.
-            timeout_at(deadline, events.next()).await.ok();
+                if Instant::now() >= deadline {
+                    let nodes = self.readiness_reports(nodes);
+                    let waited = self.clock.now().since(started);
+                    let attempt = FailedAttempt { quorum, nodes, attempts: 1, waited };
+                    return Err(AcquireError::NoQuorum(attempt));
+                }
+
+                // Check again when a node's state changes, or at the deadline.
+                timeout_at(deadline, events.next()).await.ok();
+            }
         }
+        .boxed()
+        .await
     }
 
     /// Reports why each node cannot vote. A node that can vote appears as pending.

@@ -2,6 +2,7 @@
 
 use std::{fmt, pin::pin, time::Duration};
 
+use futures::FutureExt;
 use tokio::time::sleep;
 
 use super::completion::{RETRY_DELAY, Unconfirmed};
@@ -242,13 +243,13 @@ impl Locker {
         self.once_after(name, Retention::Period(period), waited, body).await
     }
 
-    pub(crate) async fn once_as<G: Guard + From<FencedGuard>, T, E>(
+    pub(crate) fn once_as<G: Guard + From<FencedGuard>, T, E>(
         &self,
         name: &str,
         retention: Retention,
         body: impl AsyncFnOnce(&mut G) -> Result<T, E>,
-    ) -> Result<Once<T>, OnceError<T, E>> {
-        self.once_after(name, retention, Duration::ZERO, body).await
+    ) -> impl Future<Output = Result<Once<T>, OnceError<T, E>>> {
+        self.once_after(name, retention, Duration::ZERO, body)
     }
 
     /// Runs `body` under the job's lock, unless the job is running or has completed. `waited` is how
@@ -268,7 +269,7 @@ impl Locker {
         let call = Call { started: called, deadline, waited_before: waited };
 
         // 1. Acquire the lock, and check that the job has not completed.
-        let claimed = self.claim_job(name, retention, call).await;
+        let claimed = self.claim_job(name, retention, call).boxed().await;
         let mut guard: G = match claimed.map_err(OnceError::Acquire)? {
             Claim::ShouldRun(guard) => guard,
             Claim::AlreadyRan => return Ok(Once::AlreadyRan),
@@ -280,7 +281,7 @@ impl Locker {
         let lease = guard.borrow().lend();
         let since_call = self.clock.now().since(called);
         let (retention, since_first_attempt) =
-            read_or_record_first_attempt(&*lease, retention, since_call).await;
+            read_or_record_first_attempt(&*lease, retention, since_call).boxed().await;
 
         // 3. Run the job. A failure leaves no completion record, so the next call retries.
         let job_started = self.clock.now();
@@ -294,7 +295,7 @@ impl Locker {
         let value = match outcome {
             Ok(value) => value,
             Err(error) => {
-                guard.into().release().await.ok();
+                guard.into().release().boxed().await.ok();
                 return Err(error);
             }
         };
@@ -302,7 +303,11 @@ impl Locker {
         // 4. Record the completion, and release the lock.
         let elapsed = since_first_attempt.saturating_add(self.clock.now().since(job_started));
         let success = success_record_for_waiters(retention, elapsed);
-        match self.complete(guard.into(), name.to_owned(), retention, elapsed, success).await {
+        match self
+            .complete(guard.into(), name.to_owned(), retention, elapsed, success)
+            .boxed()
+            .await
+        {
             Ok(()) => Ok(Once::Ran(value)),
             Err(Unconfirmed::Record(nodes)) => Err(OnceError::NotRemembered { value, nodes }),
             Err(Unconfirmed::Ownership(error)) => Err(OnceError::Release { value, error }),

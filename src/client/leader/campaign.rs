@@ -17,7 +17,7 @@ use super::election::{LeadError, step_down};
 use crate::{
     backend::{interface::Lease, loss::lost},
     client::{guard::fenced_guard::FencedGuard, locker::Locker},
-    runtime::Mutex,
+    runtime::{Mutex, boxed_sync},
     types::{AcquireError, FencingToken, Holder, LockOptions, check_name},
 };
 
@@ -125,28 +125,31 @@ impl Election {
         &self,
         known: Option<FencingToken>,
     ) -> Result<Option<FencingToken>, LeadError> {
-        loop {
-            // Register before reading the state, so that no notification is missed.
-            let notified = self.campaign.changed.notified();
-            let State { term, ended } = self.campaign.snapshot();
-            let token = term.as_ref().map(|term| term.token);
-            if token != known {
-                return Ok(token);
-            }
-            if let Some(reason) = ended {
-                return Err(reason);
-            }
+        boxed_sync(async move {
+            loop {
+                // Register before reading the state, so that no notification is missed.
+                let notified = self.campaign.changed.notified();
+                let State { term, ended } = self.campaign.snapshot();
+                let token = term.as_ref().map(|term| term.token);
+                if token != known {
+                    return Ok(token);
+                }
+                if let Some(reason) = ended {
+                    return Err(reason);
+                }
 
-            match term {
-                None => notified.await,
-                // Uses a timer of the caller's runtime, because the client's runtime may be blocked.
-                Some(term) => tokio::select! {
-                    biased;
-                    () = notified => {}
-                    () = lost(&*term.lease) => {}
-                },
+                match term {
+                    None => notified.await,
+                    // Uses a timer of the caller's runtime, because the client's runtime may be blocked.
+                    Some(term) => tokio::select! {
+                        biased;
+                        () = notified => {}
+                        () = lost(&*term.lease) => {}
+                    },
+                }
             }
-        }
+        })
+        .await
     }
 
     /// Reads the current leader from the servers. Use it to forward requests, not to decide whether
@@ -173,7 +176,7 @@ impl Election {
     /// Cancel safe: once polled, the resignation continues in the background.
     pub async fn resign(&self) {
         self.campaign.end(LeadError::Resigned);
-        self.campaign.finished.cancelled().await;
+        boxed_sync(self.campaign.finished.cancelled()).await;
     }
 }
 

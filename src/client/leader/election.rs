@@ -2,6 +2,8 @@
 
 use std::{borrow::Borrow, pin::pin, time::Duration};
 
+use futures::FutureExt;
+
 use crate::{
     client::{
         guard::{Guard, LockGuard, fenced_guard::FencedGuard},
@@ -89,10 +91,10 @@ impl Locker {
         term: impl AsyncFnOnce(&FencedGuard) -> T + Clone,
     ) -> Result<T, LeadError> {
         loop {
-            let (guard, hold) = self.win_election::<FencedGuard>(name).await?;
+            let (guard, hold) = self.win_election::<FencedGuard>(name).boxed().await?;
             let term = term.clone();
             let ended = while_held(&hold.lease, pin!(term(&guard))).await;
-            step_down(&hold, guard.into(), ended.is_none()).await;
+            step_down(&hold, guard.into(), ended.is_none()).boxed().await;
             if let Some(value) = ended {
                 return Ok(value);
             }

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::FutureExt;
 use tracing::Instrument;
 
 use super::{Locker, check_runtime};
@@ -12,6 +13,7 @@ use crate::{
         status::{NodeEvents, NodeStatus, StatusReceiver},
     },
     client::guard::{Guard, GuardContext, LockGuard, fenced_guard::FencedGuard},
+    runtime::boxed_sync,
     types::{
         AcquireError, Defaults, Drained, LockOptions, LockParams, OptionsError, RawKeyError,
         check_name, options::AtLimit,
@@ -114,7 +116,7 @@ impl Locker {
     ///
     /// Cancel safe: dropping the future releases any partial acquisition in the background.
     pub async fn acquire(&self, resource: &str) -> Result<LockGuard, AcquireError> {
-        self.acquire_as(resource, &const { LockOptions::new() }).await
+        self.acquire_as(resource, &const { LockOptions::new() }).boxed().await
     }
 
     /// Makes one attempt to acquire the lock, without waiting for its holder.
@@ -139,7 +141,7 @@ impl Locker {
     ///
     /// Cancel safe: dropping the future releases any partial acquisition in the background.
     pub async fn try_acquire(&self, resource: &str) -> Result<LockGuard, AcquireError> {
-        self.acquire_as(resource, &LockOptions::new().wait_timeout(Duration::ZERO)).await
+        self.acquire_as(resource, &LockOptions::new().wait_timeout(Duration::ZERO)).boxed().await
     }
 
     /// Acquires the lock with a fencing token, waiting until it is free.
@@ -156,7 +158,7 @@ impl Locker {
     ///
     /// Cancel safe: dropping the future releases any partial acquisition in the background.
     pub async fn acquire_fenced(&self, resource: &str) -> Result<FencedGuard, AcquireError> {
-        self.acquire_as(resource, &LockOptions::new()).await
+        self.acquire_as(resource, &LockOptions::new()).boxed().await
     }
 
     /// Makes one attempt to acquire the lock with a fencing token, without waiting for its holder.
@@ -171,7 +173,7 @@ impl Locker {
     ///
     /// Cancel safe: dropping the future releases any partial acquisition in the background.
     pub async fn try_acquire_fenced(&self, resource: &str) -> Result<FencedGuard, AcquireError> {
-        self.acquire_as(resource, &LockOptions::new().wait_timeout(Duration::ZERO)).await
+        self.acquire_as(resource, &LockOptions::new().wait_timeout(Duration::ZERO)).boxed().await
     }
 
     pub(crate) async fn acquire_as<G: Guard>(
@@ -193,7 +195,7 @@ impl Locker {
         let confirmation = match self.acquire_with_params(name, params).await {
             Err(error) if error.is_contended() && params.queues() => {
                 // Boxed to keep the futures of acquisitions small.
-                Box::pin(self.confirm_contention(name, error))
+                self.confirm_contention(name, error).boxed()
             }
             result => return result,
         };
@@ -294,6 +296,6 @@ impl Locker {
     ///
     /// Cancel safe: the shutdown continues in the background.
     pub async fn shutdown(&self) -> Drained {
-        self.background.shut_down(&self.backend).await
+        boxed_sync(self.background.shut_down(&self.backend)).await
     }
 }

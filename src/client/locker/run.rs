@@ -7,6 +7,8 @@ use std::{
     task::Poll,
 };
 
+use futures::FutureExt;
+
 use super::{
     Locker,
     contention::{TIE_BREAKS, Tried},
@@ -62,24 +64,18 @@ impl RunError {
 ///
 /// Only a closure that returns ends the loan. Otherwise, the end of the guard cancels its
 /// [`lost_token`](LockGuard::lost_token).
-pub(crate) async fn while_held<T>(
+pub(crate) fn while_held<T>(
     lease: &Arc<impl Expiring + ?Sized>,
     body: Pin<&mut impl Future<Output = T>>,
-) -> Option<T> {
-    let value = while_valid(&**lease, body).await?;
-    lease.loss().set_lent(false);
-    Some(value)
+) -> impl Future<Output = Option<T>> {
+    Box::pin(async move {
+        let value = until_lost(|| lease.remaining().is_zero(), lost(&**lease), body).await?;
+        lease.loss().set_lent(false);
+        Some(value)
+    })
 }
 
-/// Polls `body` while the lock is held. Returns `None` if the lock is lost first.
-async fn while_valid<T>(
-    lease: &(impl Expiring + ?Sized),
-    body: Pin<&mut impl Future<Output = T>>,
-) -> Option<T> {
-    until_lost(|| lease.remaining().is_zero(), lost(lease), body).await
-}
-
-/// Like [`while_valid`], for any number of locks.
+/// Polls `body` while one or more locks are held. Returns `None` if a lock is lost first.
 pub(in crate::client) async fn until_lost<T>(
     is_lost: impl Fn() -> bool,
     lost: impl Future<Output = ()>,
@@ -127,7 +123,7 @@ impl LockGuard {
     /// # }
     /// ```
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, RunError> {
-        let output = while_valid(&*self.lease(), pin!(work)).await;
+        let output = Box::pin(until_lost(|| self.is_lost(), self.lost(), pin!(work))).await;
         match output {
             // The last poll may have blocked beyond the validity.
             Some(output) if !self.is_lost() => Ok(output),
@@ -228,8 +224,11 @@ impl Locker {
         let deadline = self.clock.now().plus(params.wait);
 
         for _ in 0..=TIE_BREAKS {
-            let tried =
-                self.acquire_unless_held(name, deadline).await.map_err(RunError::Acquire)?;
+            let tried = self
+                .acquire_unless_held(name, deadline)
+                .boxed()
+                .await
+                .map_err(RunError::Acquire)?;
             match tried {
                 Tried::Acquired(guard) => return self.run_and_release(guard, body).await.map(Some),
                 Tried::Held => break,
@@ -248,7 +247,7 @@ impl Locker {
         let has_expired = guard.is_lost();
 
         let was_gone = if self.awaits_release() {
-            guard.release().await.is_err_and(|error| error.is_lost())
+            LockGuard::from(guard).release().await.is_err_and(|error| error.is_lost())
         } else {
             // Dropping the guard releases the lock.
             false

@@ -10,6 +10,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::FutureExt;
 use tokio::time::sleep;
 
 use super::Locker;
@@ -114,7 +115,8 @@ impl Locker {
         self.wait_for_startup().await?;
 
         let resume = self.resume_with_retries(ticket, &params, self.clock.now());
-        let grant = self.background.until_closing(resume).await.ok_or(AcquireError::ShutDown)??;
+        let grant =
+            self.background.until_closing(resume).boxed().await.ok_or(AcquireError::ShutDown)??;
         Ok(FencedGuard::new(grant, Arc::clone(&self.context)))
     }
 

@@ -2,7 +2,7 @@
 
 use std::{borrow::Borrow, pin::pin, time::Duration};
 
-use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use futures::{FutureExt, StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -82,7 +82,7 @@ impl<G: Borrow<LockGuard> + Into<LockGuard>> AllGuard<G> {
     ///
     /// Dropping the future cancels `work`. The locks stay held.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, RunError> {
-        let output = until_lost(|| self.is_lost(), self.lost(), pin!(work)).await;
+        let output = Box::pin(until_lost(|| self.is_lost(), self.lost(), pin!(work))).await;
         match output {
             Some(output) if !self.is_lost() => Ok(output),
             _ => Err(RunError::Lost),
@@ -107,7 +107,7 @@ impl<G: Borrow<LockGuard> + Into<LockGuard>> AllGuard<G> {
     /// Cancel safe: the releases continue in the background.
     pub async fn release(self) -> Result<(), ReleaseError> {
         let releases = self.guards.into_iter().map(|guard| guard.into().release());
-        let errors = join_all(releases).await.into_iter().filter_map(Result::err);
+        let errors = join_all(releases).boxed().await.into_iter().filter_map(Result::err);
         errors.max_by_key(ReleaseError::is_lost).map_or(Ok(()), Err)
     }
 }
@@ -163,7 +163,7 @@ impl Locker {
         names: impl IntoIterator<Item = N>,
     ) -> Result<AllGuard, AcquireError> {
         let names = Self::in_order(names)?;
-        self.take_all(&names, None).await
+        self.take_all(&names, None).boxed().await
     }
 
     /// Acquires multiple locks if all are free. Makes one attempt per lock, like
@@ -181,7 +181,7 @@ impl Locker {
         names: impl IntoIterator<Item = N>,
     ) -> Result<AllGuard, AcquireError> {
         let names = Self::in_order(names)?;
-        self.take_all(&names, Some(Duration::ZERO)).await
+        self.take_all(&names, Some(Duration::ZERO)).boxed().await
     }
 
     /// Acquires multiple locks, each with its own fencing token.
@@ -218,7 +218,7 @@ impl Locker {
         names: impl IntoIterator<Item = N>,
     ) -> Result<AllGuard<FencedGuard>, AcquireError> {
         let names = Self::in_order(names)?;
-        self.take_all(&names, None).await
+        self.take_all(&names, None).boxed().await
     }
 
     /// Sorts, deduplicates and validates the names.

@@ -52,6 +52,7 @@ use fred::{
     interfaces::ClientLike,
     types::{ClusterHash, CustomCommand, Value},
 };
+use futures::FutureExt;
 
 use super::StaleToken;
 use crate::types::{ErrorCode, FencingToken};
@@ -112,7 +113,7 @@ impl Fence {
         client: &C,
         token: FencingToken,
     ) -> Result<(), WriteError> {
-        self.eval(client, &script::CLAIM, &[], Vec::new(), token).await.map(drop)
+        self.eval(client, &script::CLAIM, &[], Vec::new(), token).boxed().await.map(drop)
     }
 
     /// Sets the string at `key` and raises the fence, unless the token is stale. Clears the key's
@@ -138,7 +139,7 @@ impl Fence {
         token: FencingToken,
     ) -> Result<(), WriteError> {
         let args = vec![bytes(value.as_ref())];
-        self.eval(client, &script::SET, &[key], args, token).await.map(drop)
+        self.eval(client, &script::SET, &[key], args, token).boxed().await.map(drop)
     }
 
     /// Sets a field of the hash at `key` and raises the fence, unless the token is stale.
@@ -159,7 +160,7 @@ impl Fence {
         token: FencingToken,
     ) -> Result<(), WriteError> {
         let args = vec![bytes(field.as_ref()), bytes(value.as_ref())];
-        self.eval(client, &script::HSET, &[key], args, token).await.map(drop)
+        self.eval(client, &script::HSET, &[key], args, token).boxed().await.map(drop)
     }
 
     /// Raises the fence and runs `script`, unless the token is stale. Returns the script's result.
@@ -181,7 +182,7 @@ impl Fence {
         token: FencingToken,
     ) -> Result<Value, WriteError> {
         let args = args.iter().map(|arg| bytes(arg)).collect();
-        self.eval(client, script, keys, args, token).await
+        self.eval(client, script, keys, args, token).boxed().await
     }
 
     /// Runs `script`, which checks `token` against this fence before it writes, and returns its

@@ -1,5 +1,6 @@
 //! The check for PostgreSQL.
 
+use futures::FutureExt;
 use sqlx::{PgConnection, Postgres, Transaction};
 
 use super::error::CheckError;
@@ -64,9 +65,9 @@ pub async fn check(
     resource: &str,
     token: FencingToken,
 ) -> Result<(), CheckError> {
-    let checked = raise_fence(transaction, resource, token).await;
+    let checked = raise_fence(transaction, resource, token).boxed().await;
     if checked.is_err() {
-        sqlx::query(ABORT).execute(&mut **transaction).await.ok();
+        sqlx::query(ABORT).execute(&mut **transaction).boxed().await.ok();
     }
     checked
 }

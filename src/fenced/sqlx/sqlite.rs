@@ -1,5 +1,6 @@
 //! Checks fencing tokens inside SQLite transactions.
 
+use futures::FutureExt;
 use sqlx::{Sqlite, SqliteConnection, Transaction};
 
 use super::error::CheckError;
@@ -61,11 +62,11 @@ pub async fn check<'c>(
     resource: &str,
     token: FencingToken,
 ) -> Result<Transaction<'c, Sqlite>, CheckError> {
-    let Err(error) = raise_fence(&mut transaction, resource, token).await else {
+    let Err(error) = raise_fence(&mut transaction, resource, token).boxed().await else {
         return Ok(transaction);
     };
     // Dropping the transaction would keep its lock until the connection is used again.
-    transaction.rollback().await.ok();
+    transaction.rollback().boxed().await.ok();
     Err(error)
 }
 

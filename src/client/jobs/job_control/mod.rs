@@ -8,7 +8,7 @@ mod requests;
 
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::{FutureExt, future::try_join_all};
 
 use crate::{
     backend::interface::{Lease, NewRecord, RecordKind},
@@ -84,7 +84,7 @@ impl Locker {
 
         let mut jobs = Vec::new();
         for names in names.chunks(CONCURRENT_JOBS) {
-            let page = try_join_all(names.iter().map(|name| self.job_status(name))).await?;
+            let page = try_join_all(names.iter().map(|name| self.job_status(name))).boxed().await?;
             jobs.extend(page.into_iter().flatten());
         }
 
@@ -106,7 +106,7 @@ impl Locker {
     pub async fn job(&self, name: &str) -> Result<Option<JobStatus>, AcquireError> {
         check_name(name)?;
         self.wait_for_startup().await?;
-        let job = self.job_status(name).await?;
+        let job = self.job_status(name).boxed().await?;
         if job.is_none() {
             self.check_jobs_are_known().map_err(|error| error.context("find the job", name))?;
         }
@@ -208,8 +208,8 @@ impl Locker {
     ///
     /// If cancelled, the request may or may not take effect.
     pub async fn pause_job(&self, name: &str) -> Result<bool, JobError> {
-        self.check_job(name).await?;
-        let (has_changed, _) = self.set_pause(name, RequestState::Open).await?;
+        self.check_job(name).boxed().await?;
+        let (has_changed, _) = self.set_pause(name, RequestState::Open).boxed().await?;
         Ok(has_changed)
     }
 
@@ -236,15 +236,15 @@ impl Locker {
     ///
     /// See [`pause_job`](Self::pause_job).
     pub async fn resume_job(&self, name: &str) -> Result<bool, JobError> {
-        let known = match self.check_job(name).await {
+        let known = match self.check_job(name).boxed().await {
             Err(error @ JobError::Acquire(_)) => return Err(error),
             known => known,
         };
 
         // Even an unknown job is resumed, because the servers may have lost it with its pause.
-        let (was_paused, resumed) = self.set_pause(name, RequestState::Closed).await?;
+        let (was_paused, resumed) = self.set_pause(name, RequestState::Closed).boxed().await?;
         if was_paused || self.is_quarantined() {
-            self.spread_resumption(name, resumed).await?;
+            self.spread_resumption(name, resumed).boxed().await?;
         }
         known.map(|()| was_paused)
     }
@@ -280,21 +280,21 @@ impl Locker {
     ///
     /// See [`pause_job`](Self::pause_job).
     pub async fn trigger_job(&self, name: &str) -> Result<bool, JobError> {
-        self.check_job(name).await?;
-        let stored = self.read_request(RecordKind::Trigger, name).await?;
+        self.check_job(name).boxed().await?;
+        let stored = self.read_request(RecordKind::Trigger, name).boxed().await?;
         let now = self.unix_ms();
         let update = stored.open(now);
 
         if stored.is_pending(now) {
             // After a restart, this may be an old request from a snapshot, which replicas close again.
             if self.is_quarantined() {
-                self.update_trigger(name, update.stamped(now)).await?;
+                self.update_trigger(name, update.stamped(now)).boxed().await?;
             }
             return Ok(false);
         }
 
         // If a later record is closed, a request has been handled since this call began.
-        let later = self.update_trigger(name, update).await?;
+        let later = self.update_trigger(name, update).boxed().await?;
         Ok(later.is_none_or(|later| !later.is_open()))
     }
 
@@ -312,8 +312,8 @@ impl Locker {
     ///
     /// See [`pause_job`](Self::pause_job).
     pub async fn cancel_job_trigger(&self, name: &str) -> Result<bool, JobError> {
-        self.check_job(name).await?;
-        let stored = self.read_request(RecordKind::Trigger, name).await?;
+        self.check_job(name).boxed().await?;
+        let stored = self.read_request(RecordKind::Trigger, name).boxed().await?;
         let now = self.unix_ms();
 
         // A failed call may have left its withdrawal on a minority. A closed record stays,
@@ -321,7 +321,7 @@ impl Locker {
         if stored.state == RequestState::Closed {
             return Ok(false);
         }
-        let is_withdrawn = self.withdraw_trigger(name, stored.withdraw(now)).await?;
+        let is_withdrawn = self.withdraw_trigger(name, stored.withdraw(now)).boxed().await?;
         Ok(stored.is_pending(now) && is_withdrawn)
     }
 
@@ -354,12 +354,12 @@ impl Locker {
     /// ```
     pub async fn remove_job(&self, name: &str) -> Result<bool, AcquireError> {
         let guard = self.acquire(name).await?;
-        let removed = self.remove_records(&*guard.lease()).await;
+        let removed = self.remove_records(&*guard.lease()).boxed().await;
         guard.release().await.ok();
 
         let removal = removed.map_err(|error| error.context("remove the job", name))?;
         if let Some(resumed) = removal.resumed {
-            self.spread_resumption(name, resumed).await?;
+            self.spread_resumption(name, resumed).boxed().await?;
         }
         Ok(removal.existed)
     }

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use futures::{TryFutureExt, future::join_all};
+use futures::{FutureExt, TryFutureExt, future::join_all};
 use tokio::time::sleep;
 
 use super::{MAX_SLEEP, Run, Scheduler};
@@ -51,12 +51,13 @@ impl Scheduler<'_> {
         // Run the job. `ended` is its result, or `None` if the lock was lost first. Meanwhile,
         // repair the job's records on restarted nodes, which only the lock's holder can do.
         let ended = {
-            let body =
-                pin!(job(&run.guard, system_time(run.at)).map_err(|error| format!("{error:#}")));
+            // Pinned apart from `map_err`, whose wrappers would add to the depth of the job's type.
+            let running = pin!(job(&run.guard, system_time(run.at)));
+            let body = pin!(running.map_err(|error| format!("{error:#}")));
             tokio::select! {
                 biased;
                 ended = while_held(&lease, body) => ended,
-                never = self.repair_records(&*lease) => match never {},
+                never = self.repair_records(&*lease).boxed() => match never {},
             }
         };
         let took = locker.clock.now().since(began);
@@ -74,7 +75,7 @@ impl Scheduler<'_> {
             return Ok(false);
         };
 
-        self.finish_run(run, result, took, failures).await
+        self.finish_run(run, result, took, failures).boxed().await
     }
 
     /// Logs and stores the `result` of a job that has returned, and returns whether it succeeded.

@@ -18,6 +18,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use futures::FutureExt;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -182,7 +183,7 @@ impl Locker {
 
         // With `stopping` cancelled, the scheduler finishes its current run and returns `ShutDown`,
         // so that error means a successful drain.
-        match timeout(limit, running).await {
+        match Box::pin(timeout(limit, running)).await {
             Ok(Err(AcquireError::ShutDown)) => {}
             Ok(Err(error)) => return Err(error),
             Err(_) => tracing::warn!(
@@ -288,13 +289,13 @@ impl<'a> Scheduler<'a> {
         loop {
             // The servers' clocks may be unknown until the client is ready.
             while !self.locker.is_ready() {
-                self.sleep(RETRY_DELAY).await?;
+                self.sleep(RETRY_DELAY).boxed().await?;
             }
 
             let occurrence = self.schedule.current(self.now());
             let mut progress = Progress { occurrence, attempts: 0, is_done: false };
             // `next_run` waits for each run, and returns `None` once the next occurrence is due.
-            while let Some(run) = self.next_run(&mut progress).await? {
+            while let Some(run) = self.next_run(&mut progress).boxed().await? {
                 // Any run serves the operator's request that this replica has taken, if there is one.
                 self.unserved_trigger = None;
                 if run.occurrence.is_none() {

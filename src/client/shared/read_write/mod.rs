@@ -16,7 +16,7 @@ mod drain;
 
 use std::time::Duration;
 
-use futures::TryFutureExt;
+use futures::{FutureExt, TryFutureExt};
 use tokio::time::sleep;
 
 use crate::{
@@ -119,7 +119,7 @@ impl Locker {
             let slot = locker.take_slot(slots, wait).await;
             slot.map(Keep::Slot).map_err(|error| error.held_because(full))
         };
-        locker.behind_gate(name, params.shortened_to(READER_GATE_TTL), take_slot).await
+        locker.behind_gate(name, params.shortened_to(READER_GATE_TTL), take_slot).boxed().await
     }
 
     /// Acquires the read/write lock `name` for writing, waiting for any earlier readers and writers.
@@ -162,7 +162,7 @@ impl Locker {
     pub async fn write(&self, name: &str) -> Result<FencedGuard, AcquireError> {
         let slots = &self.read_slots(name)?;
         let drain = |wait: Duration| self.drain(slots, wait).map_ok(|()| Keep::Gate);
-        self.acquiring("the write lock", name).behind_gate(name, None, drain).await
+        self.acquiring("the write lock", name).behind_gate(name, None, drain).boxed().await
     }
 
     fn read_slots(&self, name: &str) -> Result<Slots, OptionsError> {

@@ -7,6 +7,7 @@ mod dispatcher;
 
 use std::time::Duration;
 
+use futures::FutureExt;
 use tokio::time::sleep;
 
 use self::dispatcher::Dispatcher;
@@ -65,7 +66,7 @@ impl Locker {
     pub async fn permit(&self, name: &str, permits: usize) -> Result<LockGuard, AcquireError> {
         let params = self.default_params()?;
         let slots = Slots::new(name, permits, params)?;
-        self.take_permit(&slots, params.wait).await
+        self.take_permit(&slots, params.wait).boxed().await
     }
 
     /// Acquires a semaphore [`permit`](Self::permit) if one is available, without waiting.
@@ -82,7 +83,7 @@ impl Locker {
     /// See [`permit`](Self::permit).
     pub async fn try_permit(&self, name: &str, permits: usize) -> Result<LockGuard, AcquireError> {
         let slots = Slots::new(name, permits, self.default_params()?)?;
-        self.take_permit(&slots, Duration::ZERO).await
+        self.take_permit(&slots, Duration::ZERO).boxed().await
     }
 
     async fn take_permit(&self, slots: &Slots, wait: Duration) -> Result<LockGuard, AcquireError> {

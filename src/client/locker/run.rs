@@ -123,7 +123,8 @@ impl LockGuard {
     /// # }
     /// ```
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, RunError> {
-        let output = Box::pin(until_lost(|| self.is_lost(), self.lost(), pin!(work))).await;
+        let lease = self.lease();
+        let output = Box::pin(until_lost(|| self.is_lost(), lost(&*lease), pin!(work))).await;
         match output {
             // The last poll may have blocked beyond the validity.
             Some(output) if !self.is_lost() => Ok(output),

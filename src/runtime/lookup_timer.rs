@@ -37,6 +37,17 @@ impl LookupTimer {
         }
     }
 
+    /// Awaits the opening of a connection, and starts a lookup in the background if it is overdue.
+    #[cfg(any(feature = "mysql", feature = "sqlite"))]
+    pub(crate) async fn measure_if_overdue<F: Future>(&self, connect: F) -> F::Output {
+        let mut connect = pin!(connect);
+        if let Ok(output) = timeout(OVERDUE, &mut connect).await {
+            return output;
+        }
+        self.measure();
+        connect.await
+    }
+
     pub(crate) fn is_slow(&self) -> bool {
         self.resolver.is_slow()
     }

@@ -55,6 +55,10 @@ async fn client_process() {
 
 /// Returns `locked` or the client's error, when a name replaces 127.0.0.1 in the URL.
 fn outcome(url: &str, name: Name) -> String {
+    outcome_of("lookups::client_process", url, name)
+}
+
+fn outcome_of(process: &str, url: &str, name: Name) -> String {
     let (move_ms, lookup_ms) = match name {
         Name::Moves => ("1000", "0"),
         Name::Slow => ("0", "5100"),
@@ -68,7 +72,7 @@ fn outcome(url: &str, name: Name) -> String {
         ("QUORUMLOCK_LOOKUP_MS", lookup_ms),
         ("LD_PRELOAD", shim.to_str().unwrap()),
     ];
-    Twin::start_with("lookups::client_process", &variables).says("", LIMIT)
+    Twin::start_with(process, &variables).says("", LIMIT)
 }
 
 #[tokio::test]
@@ -138,4 +142,51 @@ fn etcd_connects_despite_slow_lookups() {
 fn mysql_connects_despite_slow_lookups() {
     let server = crate::support::mysql::MySql::start();
     check_slow_lookups(&server.url());
+}
+
+/// Holds a few locks while other tasks acquire and release theirs, and reports how many were lost.
+#[cfg(feature = "mysql")]
+#[tokio::test]
+async fn busy_client_process() {
+    use futures::future::{join_all, try_join_all};
+    use tokio::time::{sleep, timeout};
+
+    const HELD: usize = 5;
+    const BUSY_TASKS: usize = 32;
+    /// Longer than the TTL.
+    const BUSY_FOR: Duration = Duration::from_secs(12);
+
+    let Ok(url) = env::var(URL) else { return };
+    let client = Locker::builder().urls(&url).connect_timeout(LIMIT).connect().await.unwrap();
+    let mut guards = Vec::new();
+    for index in 0..HELD {
+        guards.push(client.acquire(&format!("held-{index}")).await.unwrap());
+    }
+
+    let cycle = async |index: usize| client.acquire(&format!("busy-{index}")).await.map(drop);
+    let stay_busy = async |index| {
+        loop {
+            if cycle(index).await.is_err() {
+                sleep(Duration::from_millis(10)).await;
+            }
+        }
+    };
+    timeout(BUSY_FOR, join_all((0..BUSY_TASKS).map(stay_busy))).await.unwrap_err();
+    let lost = guards.iter().filter(|guard| guard.is_lost()).count();
+
+    if lost == 0 {
+        // The renewals must not have starved the other calls instead.
+        try_join_all((BUSY_TASKS..2 * BUSY_TASKS).map(cycle)).await.unwrap();
+    }
+    say(&format!("{lost} lost"));
+}
+
+#[cfg(feature = "mysql")]
+#[test]
+fn mysql_keeps_its_locks_beside_busy_tasks_despite_slow_lookups() {
+    let server = crate::support::mysql::MySql::start();
+    let proxy = crate::support::Proxy::start(server.port());
+    proxy.delay(Duration::from_millis(50));
+    let url = format!("mysql://root@{}/app?ssl-mode=DISABLED", proxy.addr());
+    assert_eq!(outcome_of("lookups::busy_client_process", &url, Name::Slow), "0 lost");
 }

@@ -2,6 +2,9 @@
 //!
 //! A private sqlx pool would report a refused connection as a timeout, ping after every use, and keep
 //! the connection of a cancelled call until the server replies, which a failed server never does.
+//!
+//! While DNS lookups are slow, a call would time out before its own connection is open. Calls then
+//! [share](Private::wait_for_connection) the existing connections, and open more in the background.
 
 use std::{
     mem,
@@ -13,6 +16,7 @@ use sqlx::{ConnectOptions, Connection, Database, Error};
 use tokio::time::sleep;
 
 use super::{
+    attempts::Attempts,
     pool::{Borrowed, SharedPool},
     profile::Locality,
 };
@@ -23,12 +27,24 @@ const PING_AFTER: Duration = Duration::from_secs(1);
 const CLOSE_AFTER: Duration = Duration::from_secs(10);
 /// The interval for checking whether a connection has become idle.
 const IDLE_POLL: Duration = Duration::from_millis(2);
+/// A shorter wait for a connection does not justify another slow lookup.
+const OPEN_AFTER: Duration = Duration::from_millis(250);
+/// A call that has waited this long may time out during its statement, which closes the connection.
+const LATE_AFTER: Duration = Duration::from_secs(1);
 
 type Options<DB> = <<DB as Database>::Connection as Connection>::Options;
 
 pub(super) enum Connections<DB: Database> {
     Shared(SharedPool<DB>),
     Private(Box<Private<DB>>),
+}
+
+/// Orders the calls that wait for a private connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Urgency {
+    Normal,
+    /// Renewals and probes.
+    High,
 }
 
 /// The client limits how many connections are in use.
@@ -38,12 +54,22 @@ pub(super) struct Private<DB: Database> {
     /// The most recently used connection is last.
     idle: Mutex<Vec<Idle<DB>>>,
     in_use: AtomicUsize,
+    opening: Attempts<Result<Idle<DB>, Error>>,
+    /// The number of calls that wait for a connection.
+    waiting: AtomicUsize,
+    /// How many of those have [`Urgency::High`].
+    waiting_urgently: AtomicUsize,
 }
+
+/// Increments a counter until it is dropped.
+struct Counted<'a>(&'a AtomicUsize);
 
 struct Idle<DB: Database> {
     connection: DB::Connection,
     since: Moment,
     generation: u64,
+    /// Whether it was opened in the background, and has not been used yet.
+    is_new: bool,
 }
 
 /// A connection in use. Unless it is [kept](Self::keep), a private connection is closed.
@@ -68,6 +94,9 @@ impl<DB: Database> Connections<DB> {
             lookups,
             idle: Mutex::default(),
             in_use: 0.into(),
+            opening: Attempts::new(),
+            waiting: 0.into(),
+            waiting_urgently: 0.into(),
         }))
     }
 
@@ -79,28 +108,29 @@ impl<DB: Database> Connections<DB> {
     ///
     /// A private connection is only reused for the `generation` for which it was opened. SQLite
     /// passes the ID of its file, so that it never reuses a connection to a replaced file.
-    pub(super) async fn checkout(&self, generation: u64) -> Result<Checkout<'_, DB>, Error> {
+    pub(super) async fn checkout(
+        &self,
+        generation: u64,
+        urgency: Urgency,
+    ) -> Result<Checkout<'_, DB>, Error> {
         let private = match self {
             Self::Shared(pool) => {
                 return pool.reserve().await?.acquire().await.map(Checkout::Shared);
             }
             Self::Private(private) => private,
         };
+
+        // The failure of an earlier attempt may no longer apply.
+        private.collect_opened().ok();
+        if let Some(checkout) = private.wait_for_connection(generation, urgency).await? {
+            return Ok(checkout);
+        }
         if let Some(checkout) = private.reuse(generation).await {
             return Ok(checkout);
         }
 
-        // With slow DNS lookups, the call would time out before another connection is open, so it
-        // waits for one that is in use.
-        while private.lookups.is_slow() && private.is_in_use() {
-            // Time another lookup in the background, to detect when DNS has recovered.
-            private.lookups.measure();
-            sleep(IDLE_POLL).await;
-            if let Some(checkout) = private.reuse(generation).await {
-                return Ok(checkout);
-            }
-        }
-
+        // Attempts from a period of slow lookups could otherwise exceed the limit on connections.
+        private.opening.abort();
         let error = match private.open(generation).await {
             Ok(checkout) => return Ok(checkout),
             Err(error) => error,
@@ -115,6 +145,8 @@ impl<DB: Database> Connections<DB> {
             while private.is_in_use() {
                 sleep(IDLE_POLL).await;
             }
+            private.collect_opened().ok();
+            private.opening.abort();
             let idle = mem::take(&mut *private.idle.lock());
             close_all(idle).await;
         }
@@ -131,32 +163,113 @@ impl<DB: Database> Private<DB> {
         Loan { private: self, generation, is_new: false, is_healthy: false }
     }
 
-    /// Opens a new connection. A failure leaves the idle connections open.
+    /// Opens a new connection. A failure or a cancellation leaves the idle connections open.
     async fn open(&self, generation: u64) -> Result<Checkout<'_, DB>, Error> {
-        // The loan counts the connection as in use, even while it is being opened.
+        // The loan counts the connection as in use, even while it is being opened. It closes the idle
+        // connections when it is dropped, unless it is marked healthy.
         let mut loan = self.lend(generation);
         loan.is_new = true;
-        let connected = self.options.connect().await;
-        match connected {
-            Ok(connection) => Ok(Checkout::Private(connection, loan)),
-            Err(error) => {
-                // A loan closes the idle connections when it is dropped, unless it is marked healthy.
-                loan.is_healthy = true;
-                Err(error)
+        loan.is_healthy = true;
+        let connection = self.lookups.measure_if_overdue(self.options.connect()).await?;
+        loan.is_healthy = false;
+        Ok(Checkout::Private(connection, loan))
+    }
+
+    /// Waits for an idle connection while lookups are slow, and opens one in the background.
+    ///
+    /// Returns `None` if lookups are not slow, or no connection is in use or being opened.
+    async fn wait_for_connection(
+        &self,
+        generation: u64,
+        urgency: Urgency,
+    ) -> Result<Option<Checkout<'_, DB>>, Error> {
+        let started = Clock::System.now();
+        let mut has_started_attempt = false;
+        while self.lookups.is_slow() {
+            let opened = self.collect_opened();
+            let waited = Clock::System.now().since(started);
+            if self.may_take_idle(urgency, waited) {
+                // Read before `reuse`, so that a connection that is returned in between is not missed.
+                let is_any_in_use = self.is_in_use();
+                if let Some(checkout) = self.reuse(generation).await {
+                    return Ok(Some(checkout));
+                }
+
+                // A failed attempt matters only if no existing connection can serve the call.
+                if !is_any_in_use {
+                    opened?;
+                    if self.opening.count() == 0 {
+                        break;
+                    }
+                }
+            }
+
+            let _waiting = Counted::new(&self.waiting);
+            let _urgent = (urgency == Urgency::High).then(|| Counted::new(&self.waiting_urgently));
+            if !has_started_attempt && waited >= OPEN_AFTER && self.has_too_few_connections() {
+                self.open_in_background(generation);
+                has_started_attempt = true;
+            }
+
+            // Time another lookup in the background, to detect when DNS has recovered.
+            self.lookups.measure();
+            sleep(IDLE_POLL).await;
+        }
+        Ok(None)
+    }
+
+    /// Urgent calls go first. Until more connections are open, a late call also leaves them the last one.
+    fn may_take_idle(&self, urgency: Urgency, waited: Duration) -> bool {
+        if urgency == Urgency::High {
+            return true;
+        }
+        if self.waiting_urgently.load(Ordering::SeqCst) > 0 {
+            return false;
+        }
+        waited < LATE_AFTER || self.opening.count() == 0 || self.idle.lock().len() > 1
+    }
+
+    /// Each waiting call is entitled to one connection, so the client's limit also covers the attempts.
+    fn has_too_few_connections(&self) -> bool {
+        let idle = self.idle.lock().len();
+        idle.saturating_add(self.opening.count()) < self.waiting.load(Ordering::SeqCst)
+    }
+
+    fn open_in_background(&self, generation: u64) {
+        let options = self.options.clone();
+        self.opening.start(async move {
+            let connection = options.connect().await?;
+            Ok(Idle { connection, since: Clock::System.now(), generation, is_new: true })
+        });
+    }
+
+    /// Makes the connections that were opened in the background idle. Fails if any attempt has.
+    fn collect_opened(&self) -> Result<(), Error> {
+        let mut outcome = Ok(());
+        for result in self.opening.take_results() {
+            match result {
+                Ok(opened) => {
+                    let mut idle = self.idle.lock();
+                    let position = idle.partition_point(|other| other.since <= opened.since);
+                    idle.insert(position, opened);
+                }
+                Err(error) => outcome = Err(error),
             }
         }
+        outcome
     }
 
     /// Takes the most recently used connection if it is alive, and closes those that are long unused.
     async fn reuse(&self, generation: u64) -> Option<Checkout<'_, DB>> {
         let now = Clock::System.now();
-        let (Idle { mut connection, since, .. }, loan, unused) = {
+        let (Idle { mut connection, since, is_new, .. }, mut loan, unused) = {
             let mut idle = self.idle.lock();
             idle.retain(|idle| idle.generation == generation);
             let latest = idle.pop()?;
             let unused = idle.partition_point(|idle| now.since(idle.since) >= CLOSE_AFTER);
             (latest, self.lend(generation), idle.drain(..unused).collect())
         };
+        loan.is_new = is_new;
         close_all(unused).await;
 
         let is_alive = now.since(since) < PING_AFTER || connection.ping().await.is_ok();
@@ -210,7 +323,7 @@ impl<DB: Database> Checkout<'_, DB> {
             loan.is_healthy = true;
             let since = Clock::System.now();
             let generation = loan.generation;
-            loan.private.idle.lock().push(Idle { connection, since, generation });
+            loan.private.idle.lock().push(Idle { connection, since, generation, is_new: false });
         }
     }
 
@@ -241,5 +354,18 @@ impl<DB: Database> Drop for Loan<'_, DB> {
             self.private.idle.lock().clear();
         }
         self.private.in_use.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+impl<'a> Counted<'a> {
+    fn new(counter: &'a AtomicUsize) -> Self {
+        counter.fetch_add(1, Ordering::SeqCst);
+        Self(counter)
+    }
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
     }
 }

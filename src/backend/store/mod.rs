@@ -12,6 +12,8 @@ mod memory;
 #[cfg(any(feature = "mysql", feature = "sqlite"))]
 mod row;
 #[cfg(any(feature = "mysql", feature = "sqlite"))]
+mod attempts;
+#[cfg(any(feature = "mysql", feature = "sqlite"))]
 mod connections;
 #[cfg(any(feature = "mysql", feature = "sqlite"))]
 mod pool;

@@ -30,7 +30,7 @@ use tokio::time::sleep;
 
 use self::{batch::Batcher, limits::Priority, route::Route, server::Server, updates::Update};
 use super::{
-    connections::Connections,
+    connections::{Connections, Urgency},
     contract::Store,
     entry::{Entry, Kind, Stored},
     error::{Result, StoreError},
@@ -213,8 +213,12 @@ impl MySqlStore {
         }
 
         let _permit = self.server.limits.write(key, priority).await?;
+        let urgency = match priority {
+            Priority::Renewal => Urgency::High,
+            Priority::Low | Priority::Normal => Urgency::Normal,
+        };
         self.server
-            .run((key, expected, entry), |connection, role, route, put| {
+            .run_with_urgency(urgency, (key, expected, entry), |connection, role, route, put| {
                 Box::pin(entries::write(connection, role, route, *put))
             })
             .await
@@ -291,9 +295,13 @@ impl Store for MySqlStore {
         let context = (&self.server.monitor, probe);
         let probed = self
             .server
-            .run(context, |connection, role, route, (monitor, probe)| {
-                Box::pin(monitor.probe(connection, role, route, probe))
-            })
+            .run_with_urgency(
+                Urgency::High,
+                context,
+                |connection, role, route, (monitor, probe)| {
+                    Box::pin(monitor.probe(connection, role, route, probe))
+                },
+            )
             .await;
         drop(permit);
 

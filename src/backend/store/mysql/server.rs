@@ -17,7 +17,7 @@ use super::{
     updates::{self, Update},
 };
 use crate::backend::store::{
-    connections::{Checkout, Connections},
+    connections::{Checkout, Connections, Urgency},
     entry::Stored,
     error::{Result, StoreError},
 };
@@ -61,10 +61,25 @@ impl Server {
         let _permit = self.limits.update_batch().await;
         let requests = members.close();
         self.monitor.check_not_stalled()?;
-        self.run(requests, |connection, _, _, requests| {
+        // Any batch may contain renewals.
+        self.run_with_urgency(Urgency::High, requests, |connection, _, _, requests| {
             Box::pin(updates::write(connection, requests))
         })
         .await
+    }
+
+    /// Like [`run_with_urgency`](Self::run_with_urgency), for an ordinary call.
+    pub(super) fn run<C: Send + Sync, T>(
+        &self,
+        context: C,
+        statements: impl for<'c> FnOnce(
+            &'c mut MySqlConnection,
+            &'c Role,
+            Option<&'c Route>,
+            &'c C,
+        ) -> BoxFuture<'c, sqlx::Result<Result<T>>>,
+    ) -> impl Future<Output = Result<T>> {
+        self.run_with_urgency(Urgency::Normal, context, statements)
     }
 
     /// Runs statements on one connection. `context` carries the data that they borrow.
@@ -72,8 +87,9 @@ impl Server {
     /// `statements` returns nested results, which this function flattens. The outer error is a
     /// failure of the connection or a statement. The inner one is a refusal, such as a quarantine
     /// or a read-only server.
-    pub(super) async fn run<C: Send + Sync, T>(
+    pub(super) async fn run_with_urgency<C: Send + Sync, T>(
         &self,
+        urgency: Urgency,
         context: C,
         statements: impl for<'c> FnOnce(
             &'c mut MySqlConnection,
@@ -89,7 +105,7 @@ impl Server {
         //    into generations.
         let generation = 0;
         let mut checkout =
-            self.connections.checkout(generation).await.map_err(error::of_connection)?;
+            self.connections.checkout(generation, urgency).await.map_err(error::of_connection)?;
         if let Err(error) = set_up(&mut checkout).await {
             self.end_failed_setup(checkout, &error).await;
             return Err(error::of_statement(error));

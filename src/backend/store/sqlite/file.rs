@@ -18,7 +18,7 @@ use tokio::{sync::MutexGuard, time::sleep};
 use super::error::{Cause, has, is_moved};
 use crate::{
     backend::store::{
-        connections::{Checkout, Connections},
+        connections::{Checkout, Connections, Urgency},
         pool::{Borrowed, SharedPool},
     },
     runtime::{Clock, Moment, Mutex, lookup_timer::LookupTimer},
@@ -207,7 +207,9 @@ impl Database {
                 self.identify().ok();
                 Checkout::Shared(borrow(pool).await?)
             }
-            private @ Connections::Private(_) => private.checkout(self.identify()?).await?,
+            private @ Connections::Private(_) => {
+                private.checkout(self.identify()?, Urgency::Normal).await?
+            }
         };
         let rows = checkout.connection().fetch_all(query).await;
 

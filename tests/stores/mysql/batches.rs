@@ -237,8 +237,7 @@ async fn only_a_batch_without_effect_is_repeated() {
         server.sql(&format!("SELECT version > 1 FROM quorumlock_entries WHERE name = '{key}'"))
             == "1"
     };
-    for (key, code) in [(1, 1064), (2, 1205), (3, 1213), (4, 1461), (6, 1114), (7, 1290), (8, 3973)]
-    {
+    for (key, code) in (10..).zip([1064, 1114, 1140, 1205, 1213, 1290, 1461, 3973]) {
         on_update(&format!("SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = {code}"));
         let (_, other) = tokio::join!(renew(&store, 0), renew(&store, key));
         assert!(is_written(key), "{code}: {other:?}");

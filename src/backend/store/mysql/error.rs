@@ -49,9 +49,10 @@ pub(super) fn is_batch_refused(error: &Error) -> bool {
 }
 
 /// MariaDB's `max_session_mem_used` and MySQL's `subquery_to_derived` can each rule out only batches.
-/// A read-only server shares the first code, and also refuses the unbatched writes.
+/// A read-only server shares the first code, and also refuses the unbatched writes. Under
+/// `ONLY_FULL_GROUP_BY`, older MariaDB releases mistake a window function for an aggregate (MDEV-17785).
 fn is_prevented_by_a_setting(error: &Error) -> bool {
-    matches!(number(error), Some(1290 | 3973))
+    matches!(number(error), Some(1290 | 3973 | 1140))
 }
 
 /// MariaDB creates a temporary table on disk for each batch.

@@ -1,5 +1,6 @@
 //! A server with a long round trip.
 
+use futures::{StreamExt, stream};
 use quorumlock::{
     Locker,
     store::{MySqlStore, Probe, Store},
@@ -46,4 +47,31 @@ async fn client_recovers_although_its_probe_outlasts_the_timeout_of_a_call() {
     timeout(MINUTE, until_ready_is(false)).await.unwrap();
     proxy.delay(MS(200));
     timeout(MINUTE, until_ready_is(true)).await.unwrap();
+}
+
+#[tokio::test]
+async fn default_pool_has_room_beside_eighty_locks_at_20_ms() {
+    const HELD: usize = 80;
+
+    let server = MySql::start();
+    let proxy = Proxy::start(server.port());
+    let url = format!("mysql://root@{}/app?ssl-mode=DISABLED", proxy.addr());
+    let store = MySqlStore::from_pool(MySqlPool::connect_lazy(&url).unwrap());
+    let locker = Locker::builder().store(store).connect_timeout(MINUTE).connect().await.unwrap();
+    let acquire = async |index: usize| locker.try_acquire(&format!("lock-{index}")).await.unwrap();
+    let guards: Vec<_> = stream::iter(0..HELD).map(acquire).buffered(4).collect().await;
+
+    // The client limits new locks once it has measured its renewals.
+    proxy.delay(MS(10));
+    for _ in 0..2 {
+        let latest = server.sql("SELECT MAX(version) FROM quorumlock_entries");
+        let renewed = format!(
+            "SELECT COUNT(*) FROM quorumlock_entries WHERE holder IS NOT NULL AND version > {latest}"
+        );
+        while server.sql(&renewed) != HELD.to_string() {
+            assert!(guards.iter().all(|guard| !guard.is_lost()));
+            sleep(MS(250)).await;
+        }
+    }
+    drop(acquire(HELD).await);
 }

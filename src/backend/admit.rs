@@ -44,6 +44,17 @@ pub enum AdmitError {
         /// A lower bound on the lock's TTL.
         ttl: Duration,
     },
+    /// A client has recorded a long TTL again, which restored the quarantine.
+    #[error(
+        "a client of {node} has recorded a TTL of {} s again, so the quarantine continues; lower `ttl` and `max_ttl` in that client, or stop it",
+        .ttl.as_secs()
+    )]
+    TtlInUse {
+        /// The node.
+        node: NodeName,
+        /// The recorded TTL.
+        ttl: Duration,
+    },
     /// A node stopped or lost data during the wait, or another operator ran the same command.
     #[error(
         "{node} stopped, lost data or changed during the wait, or another `fleet admit` has started; try again"

@@ -100,12 +100,15 @@ impl Request {
         // `review` starts the countdown of a pending quarantine, and holds an advisory lock until
         // the commit. With `true`, it treats a new schema as data loss, because locks with a short
         // TTL may predate it. The `0` reports no additional TTL in use.
+        //
+        // The recorded TTL is only ever lowered, because the next review extends the quarantine to it.
         let ms = ttl_ms(self.ttl);
         self.value(format!(
-            "DO $$ BEGIN
+            "DO $$ DECLARE kept_ms bigint; BEGIN
                 PERFORM quorumlock.review(true, 0), {DURABLE};
+                kept_ms := least(quorumlock.length_ms(0), {ms});
                 DELETE FROM quorumlock.ttls WHERE ttl_ms > {ms};
-                PERFORM quorumlock.record_ttl({ms});
+                PERFORM quorumlock.record_ttl(kept_ms);
                 UPDATE quorumlock.admission SET length_ms = least(length_ms, {ms}) WHERE single;
             END $$"
         ))
@@ -115,11 +118,18 @@ impl Request {
         // The quarantine should now be over. If more than a second remains, a client with a longer
         // TTL has lengthened it again, or another quarantine has begun.
         let left = self.remaining().await?;
-        if left > Duration::from_secs(1) {
-            return Err(AdmitError::Changed { node: self.pool.name.clone() });
+        if left <= Duration::from_secs(1) {
+            sleep(left).await;
+            return Ok(());
         }
-        sleep(left).await;
-        Ok(())
+
+        let node = self.pool.name.clone();
+        let sql = "SELECT length_ms FROM quorumlock.admission";
+        let ttl = duration(&self.value(sql.to_owned()).await?);
+        if ttl > self.ttl {
+            return Err(AdmitError::TtlInUse { node, ttl });
+        }
+        Err(AdmitError::Changed { node })
     }
 
     async fn remaining(&self) -> Result<Duration, AdmitError> {

@@ -466,3 +466,35 @@ async fn admitting_an_unused_schema_still_waits_for_short_locks() {
         () = eventually("a short quarantine", || latest(&server) == "restore 10") => {}
     }
 }
+
+#[cfg(feature = "cli")]
+#[tokio::test]
+async fn admit_with_a_ttl_above_the_recorded_one_does_not_lengthen_the_quarantine() {
+    let server = Postgres::start();
+    use_ttl(&server, 20).await;
+    server.sql("DELETE FROM quorumlock.marker; SELECT quorumlock.quarantine_ms(true)");
+    server.sql("UPDATE quorumlock.admission SET since = since - interval '18 s'");
+
+    let plan = default(&server).ttl(60 * SECOND).prepare_admit().await.unwrap();
+    plan.apply().await.unwrap();
+    assert_eq!(server.sql("SELECT quorumlock.length_ms(0)"), "20000");
+}
+
+#[cfg(feature = "cli")]
+#[tokio::test]
+async fn admit_names_the_ttl_of_a_client_that_restores_the_quarantine() {
+    let server = Postgres::start();
+    use_ttl(&server, 60).await;
+    server.sql("DELETE FROM quorumlock.marker; SELECT quorumlock.quarantine_ms(true)");
+    let end = || server.sql("SELECT admitted_at FROM quorumlock.state");
+    let end_before = end();
+
+    let plan = default(&server).prepare_admit().await.unwrap();
+    let client_probes = async {
+        eventually("a short quarantine", || latest(&server) == "restore 10").await;
+        server.sql("SELECT quorumlock.probe(true, true, 60000, 0)");
+    };
+    let error = tokio::join!(plan.apply(), client_probes).0.unwrap_err().to_string();
+    assert!(error.contains("TTL of 60 s") && error.contains("max_ttl"), "{error}");
+    assert_eq!(end(), end_before);
+}

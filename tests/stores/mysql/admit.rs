@@ -1,8 +1,14 @@
 //! `fleet admit` on MySQL.
 
-use quorumlock::{AdmitError, LockerBuilder};
+use std::time::Duration;
+
+use quorumlock::{AdmitError, LockerBuilder, store::StoreError};
 
 use super::*;
+use crate::support::{
+    futures::eventually_async,
+    timing::{LIMIT, SECS},
+};
 
 fn builder(server: &MySql) -> LockerBuilder {
     Locker::builder().urls(&server.url())
@@ -45,4 +51,66 @@ async fn healthy_server_and_long_lock_are_refused() {
     drop(guard);
     locker.shutdown().await;
     admit(&server).await.unwrap();
+}
+
+/// Probes as a client with this `max_ttl` does, and returns the rest of the quarantine.
+async fn probe(server: &MySql, max_ttl: Duration) -> Duration {
+    let mut probe = Probe::default();
+    probe.longest_ttl = max_ttl;
+    match store(server).probe(&probe).await {
+        Err(StoreError::Quarantined(left)) => left,
+        result => result.map(|_| Duration::ZERO).unwrap(),
+    }
+}
+
+async fn start_quarantine(server: &MySql, length: Duration) {
+    probe(server, length).await;
+    server.sql("UPDATE quorumlock_state SET server = ''");
+    probe(server, length).await;
+}
+
+fn backdate_quarantine(server: &MySql, elapsed: Duration) {
+    let elapsed_ms = elapsed.as_millis();
+    server.sql(&format!("UPDATE quorumlock_state SET open_at_ms = open_at_ms - {elapsed_ms}"));
+}
+
+fn recorded_ttl(server: &MySql) -> Duration {
+    Duration::from_millis(
+        server.sql("SELECT longest_ttl_ms FROM quorumlock_state").parse().unwrap(),
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_with_a_long_ttl_cannot_make_admit_lengthen_the_quarantine() {
+    let server = MySql::start();
+    let client_reconnects = async || {
+        eventually_async("the lower TTL", LIMIT, || recorded_ttl(&server) < HOUR).await;
+        probe(&server, HOUR).await
+    };
+
+    // The short locks have long expired, so the quarantine ends at once.
+    start_quarantine(&server, HOUR).await;
+    backdate_quarantine(&server, SECS(3_300));
+    let (result, left) = tokio::join!(admit(&server), client_reconnects());
+    assert_eq!((result, left), (Ok(()), Duration::ZERO));
+
+    // The short locks have not expired yet, so the client restores the original end.
+    start_quarantine(&server, HOUR).await;
+    let end = || server.sql("SELECT open_at_ms FROM quorumlock_state");
+    let end_before = end();
+    let (result, _) = tokio::join!(admit(&server), client_reconnects());
+    assert_eq!(end(), end_before);
+    let error = result.unwrap_err().to_string();
+    assert!(error.contains("TTL of 3600 s") && error.contains("max_ttl"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ttl_above_the_recorded_one_does_not_lengthen_the_quarantine() {
+    let server = MySql::start();
+    start_quarantine(&server, SECS(300)).await;
+    let plan = builder(&server).ttl(HOUR).prepare_admit().await.unwrap();
+    backdate_quarantine(&server, SECS(295));
+    tokio::time::timeout(LIMIT, plan.apply()).await.unwrap().unwrap();
+    assert_eq!(recorded_ttl(&server), SECS(300));
+    assert_eq!(probe(&server, SECS(10)).await, Duration::ZERO);
 }

@@ -10,7 +10,7 @@
 use super::{At, Fleet, FleetView, Node, Refusal, V1_MAX_TTL_MS, Verdict, by_clock};
 use crate::{
     backend::redis::protocol::{MarkState, Marker},
-    types::OwnerId,
+    types::{DEFAULT_TTL, OwnerId, millis},
 };
 
 /// One run of `fleet admit`.
@@ -20,27 +20,41 @@ pub(crate) struct AdmitCommand {
     pub(crate) id: OwnerId,
     /// Orders the command after every earlier one.
     pub(crate) number: u64,
+    /// The longest TTL that the command has waited out.
+    pub(crate) ttl_ms: u64,
 }
 
 impl Fleet {
+    /// Returns the TTL that a command which waits out `ttl_ms` records, as `view.requested_ms`. It never
+    /// exceeds the longest one in the markers, because clients would extend quarantines to it.
+    pub(crate) fn ttl_to_keep(&self, view: &FleetView, ttl_ms: u64) -> u64 {
+        let recorded = self.markers(view).map(Marker::longest).filter(|ms| *ms > 0).max();
+        ttl_ms.min(recorded.unwrap_or(millis(DEFAULT_TTL)))
+    }
+
     /// Returns the node's marker after a client's next step, or `None` if it was not inspected.
+    ///
+    /// That step never ends a quarantine, because the command has not compared it with the other nodes' TTLs.
     fn next_marker(
         &self,
         index: usize,
         view: &FleetView,
         at: &At,
     ) -> Result<Option<Marker>, Refusal> {
+        let stored = view.reachable(index).and_then(|observed| observed.marker.clone());
+        let is_waiting = stored.as_ref().is_some_and(|stored| stored.state == MarkState::Waiting);
         match self.verdict(index, view, at) {
             Verdict::Refused(refusal) => Err(refusal),
             Verdict::Unknown => Ok(None),
-            Verdict::Write(marker) => Ok(Some(*marker)),
-            Verdict::Vote | Verdict::Wait { .. } | Verdict::InspectOthers { .. } => {
-                Ok(view.reachable(index).and_then(|observed| observed.marker.clone()))
+            Verdict::Write(marker) if is_waiting && marker.state == MarkState::Admitted => {
+                Ok(stored)
             }
+            Verdict::Write(marker) => Ok(Some(*marker)),
+            Verdict::Vote | Verdict::Wait { .. } | Verdict::InspectOthers { .. } => Ok(stored),
         }
     }
 
-    /// Returns the marker that announces the wait for `view.requested_ms`. It shortens no quarantine,
+    /// Returns the marker that announces the wait for `ttl_ms`. It shortens no quarantine,
     /// and begins one if the node may have lost data. It erases the objections to an earlier command,
     /// which therefore fails.
     pub(crate) fn announcement(
@@ -49,9 +63,10 @@ impl Fleet {
         view: &FleetView,
         at: &At,
         command: OwnerId,
+        ttl_ms: u64,
     ) -> Result<Option<Marker>, Refusal> {
         let marker = self.next_marker(index, view, at)?;
-        Ok(marker.map(|marker| marker.with_announcement(view.requested_ms, command)))
+        Ok(marker.map(|marker| marker.with_announcement(ttl_ms, command)))
     }
 
     /// Returns the marker with which `fleet admit` admits a node after its wait.
@@ -93,7 +108,8 @@ impl Fleet {
 
         // Lower the recorded TTLs to the one that this command has waited out. Clients remember the longer
         // TTLs until they read a marker with a higher admit number.
-        let lowered = with_ttls_lowered_to(marker, view.requested_ms);
+        let v1_ttl_ms = command.ttl_ms.min(self.v1_max_ttl(view));
+        let lowered = with_ttls_lowered_to(marker, view.requested_ms, v1_ttl_ms);
         Ok(Some(lowered.with_admit_number(command.number)))
     }
 
@@ -106,11 +122,11 @@ impl Fleet {
     }
 }
 
-/// Replaces the TTLs that an admitted marker records with `ttl_ms`.
-fn with_ttls_lowered_to(mut marker: Marker, ttl_ms: u64) -> Marker {
+/// Replaces the TTLs that an admitted marker records.
+fn with_ttls_lowered_to(mut marker: Marker, ttl_ms: u64, v1_ttl_ms: u64) -> Marker {
     marker.longest_ttl_ms = Some(ttl_ms);
     // After admission, this is the limit for protocol v1 clients. It covers their default.
-    marker.max_ttl_ms = ttl_ms.max(V1_MAX_TTL_MS);
+    marker.max_ttl_ms = v1_ttl_ms.max(V1_MAX_TTL_MS);
     // Only set during a quarantine.
     marker.released_max_ttl_ms = None;
     // This also removes the announcement.

@@ -105,7 +105,8 @@ impl<N: Node + Admin> Nodes<N> {
 
         let mut unmirrored_for = Duration::ZERO;
         for (index, server) in &servers {
-            let marker = self.fleet.announcement(*index, &view, &at, self.command_id);
+            let marker =
+                self.fleet.announcement(*index, &view, &at, self.command_id, millis(self.ttl));
             if let Some(marker) = marker.map_err(|refusal| failed(server.node, refusal))? {
                 unmirrored_for = unmirrored_for.max(marker.unmirrored_for());
             }
@@ -126,7 +127,8 @@ impl<N: Node + Admin> Nodes<N> {
         let mut unmirrored_for = Duration::ZERO;
         for (index, server) in &servers {
             let announcement = |view: &FleetView, at: &At| {
-                let marker = self.fleet.announcement(*index, view, at, self.command_id);
+                let marker =
+                    self.fleet.announcement(*index, view, at, self.command_id, millis(self.ttl));
                 Ok(marker.map_err(|refusal| failed(server.node, refusal))?)
             };
             let marker =
@@ -149,7 +151,7 @@ impl<N: Node + Admin> Nodes<N> {
         // new marker.
         let (view, at) = self.inspect(&servers).await?;
         let number = self.fleet.next_admit_number(&view, at.unix_ms);
-        let command = AdmitCommand { id: self.command_id, number };
+        let command = AdmitCommand { id: self.command_id, number, ttl_ms: millis(self.ttl) };
 
         // Check every node before admitting any.
         let mut checked = Vec::new();
@@ -233,11 +235,7 @@ impl<N: Node + Admin> Nodes<N> {
     async fn inspect(&self, servers: &Servers<'_, N>) -> Result<(FleetView, At), AdmitError> {
         let now = self.clock.now();
         let unix_ms = self.clock.unix_ms();
-        let mut view = FleetView {
-            nodes: vec![None; self.all.len()],
-            requested_ms: millis(self.ttl),
-            ..FleetView::default()
-        };
+        let mut view = FleetView { nodes: vec![None; self.all.len()], ..FleetView::default() };
 
         let infos = join_all(servers.iter().map(|(_, server)| server.inspect())).await;
         for ((index, _), info) in servers.iter().zip(infos) {
@@ -245,6 +243,7 @@ impl<N: Node + Admin> Nodes<N> {
                 *node = Some(Observation::new(info?, None, now, now));
             }
         }
+        view.requested_ms = self.fleet.ttl_to_keep(&view, millis(self.ttl));
         Ok((view, At { now, unix_ms, new_id: OwnerId::drawn_from(&self.random).to_string() }))
     }
 

@@ -6,6 +6,9 @@
 //! 1. Refuse if the server is not quarantined, or stores a lock with a long TTL.
 //! 2. Probe, which starts the quarantine if no client has noticed the restart or failover yet.
 //! 3. Shorten the quarantine and the recorded TTL, and wait for the locks with short TTLs to expire.
+//!
+//! The quarantine keeps its start, and no TTL is raised to the requested one. A client that records
+//! its long TTL again therefore only undoes step 3.
 
 use std::time::Duration;
 
@@ -34,15 +37,16 @@ pub(crate) async fn prepare(
     ttl: Duration,
 ) -> Result<FleetAdmission, AdmitError> {
     let request = Request { store, ttl: ttl.max(DEFAULT_TTL) };
-    let is_quarantined = !request.remaining_quarantine().await?.is_zero();
+    let left = request.remaining_quarantine().await?;
     // Scripts for earlier versions expect a refusal from a healthy MySQL server, as from etcd.
-    if !is_quarantined {
+    if left.is_zero() {
         let reason = "the server is not quarantined, so there is nothing to admit";
         return Err(AdmitError::Unsupported { reason });
     }
 
     request.check_no_long_locks().await?;
-    let wait = request.ttl;
+    let saved = request.recorded_ttl().await?.saturating_sub(request.ttl);
+    let wait = left.saturating_sub(saved);
     Ok(FleetAdmission { unreachable: Vec::new(), wait, apply: Box::pin(request.apply()) })
 }
 
@@ -62,7 +66,7 @@ impl Request {
     async fn admit(&self) -> Result<(), AdmitError> {
         self.check_no_long_locks().await?;
         // Recording a TTL probes the server, which starts any quarantine that is due.
-        self.record_ttl(self.ttl).await?;
+        self.record_ttl(DEFAULT_TTL).await?;
         self.shorten_quarantine().await?;
 
         // A lock with a long TTL may have been granted since the first check. If so, record its TTL
@@ -76,7 +80,7 @@ impl Request {
         self.wait_out_quarantine().await
     }
 
-    /// Limits both the rest of the quarantine and the recorded TTL to the requested TTL.
+    /// Limits both the length of the quarantine and the recorded TTL to the requested TTL.
     async fn shorten_quarantine(&self) -> Result<(), AdmitError> {
         // `SHORTEN` matches no row unless the server is still the confirmed, writable primary.
         let ms = ttl_ms(self.ttl);
@@ -98,11 +102,24 @@ impl Request {
         // A client with a longer TTL may have lengthened the quarantine again. A small remainder
         // does not imply that, because `SHORTEN` allows slightly more than the TTL.
         let left = self.remaining_quarantine().await?;
-        if left > Duration::from_secs(1) {
-            return Err(self.changed());
+        if left <= Duration::from_secs(1) {
+            sleep(left).await;
+            return Ok(());
         }
-        sleep(left).await;
-        Ok(())
+
+        let ttl = self.recorded_ttl().await?;
+        if ttl > self.ttl {
+            return Err(AdmitError::TtlInUse { node: NodeName::new(&self.store.name), ttl });
+        }
+        Err(self.changed())
+    }
+
+    async fn recorded_ttl(&self) -> Result<Duration, AdmitError> {
+        let read = self.store.server.run((), |connection, _, _, ()| {
+            let query = sqlx::query_scalar(sql::LONGEST_TTL);
+            Box::pin(async move { query.fetch_one(connection).await.map(Ok) })
+        });
+        Ok(Duration::from_millis(unsigned(self.call(read).await?)))
     }
 
     /// Fails if the tables are missing, or a lock has a longer TTL than the requested one.

@@ -302,11 +302,15 @@ pub(super) const LONG_LOCK: &str = concat!(
     "SELECT name, ttl_ms FROM quorumlock_entries WHERE ttl_ms > ? AND holder NOT LIKE ? AND expires_ms > ", now!(),
     " ORDER BY ttl_ms DESC LIMIT 1"
 );
-/// Takes a TTL three times. Makes it the longest one, and the longest rest of a quarantine.
+#[cfg(feature = "cli")]
+pub(super) const LONGEST_TTL: &str = "SELECT longest_ttl_ms FROM quorumlock_state WHERE id = 1";
+/// Takes a TTL three times, and lowers a longer recorded TTL to it. A running quarantine keeps its start, so
+/// [`RECORD_TTL`] can at most restore its original end.
 #[cfg(feature = "cli")]
 pub(super) const SHORTEN: &str = concat!(
-    "UPDATE quorumlock_state SET open_at_ms = LEAST(open_at_ms, 1 + ? + ", now!(), "), longest_ttl_ms = ?, ",
-    "longest_until_ms = ", now!(), " + ? + 86400000 WHERE ", is_confirmed!(), " AND ", is_writable!()
+    "UPDATE quorumlock_state SET open_at_ms = open_at_ms - (open_at_ms > ", now!(), ") * GREATEST(0, longest_ttl_ms - ?), ",
+    "longest_until_ms = ", now!(), " + LEAST(longest_ttl_ms, ?) + 86400000, longest_ttl_ms = LEAST(longest_ttl_ms, ?) ",
+    "WHERE ", is_confirmed!(), " AND ", is_writable!()
 );
 pub(super) const ADVANCE: &str = concat!(
     "UPDATE quorumlock_state SET serial = UUID_SHORT() WHERE id = 1 AND ", is_current!(), " AND ", is_writable!()

@@ -39,7 +39,7 @@ pub(crate) async fn admit(fleet: &Fleet, admit: Admit) -> Result<End, Failure> {
         note(&format!("waiting {:.1?} for lost locks to expire", plan.wait()));
     }
     plan.apply().await.map_err(|error| failure(&error))?;
-    write(format!("the nodes were admitted, and their recorded TTL is now {shown}\n"));
+    write(format!("the nodes were admitted, and their recorded TTL is now at most {shown}\n"));
 
     if fleet.is_redis() {
         note(
@@ -61,7 +61,9 @@ fn failure(error: &AdmitError) -> Failure {
             (End::IN_USE, ", then `quorumlock free` it; or pass its TTL with --ttl")
         }
         AdmitError::Held { .. } => (End::IN_USE, ", or pass its TTL with --ttl"),
-        AdmitError::Node { .. } | AdmitError::Changed { .. } | _ => (End::NoQuorum, ""),
+        AdmitError::Node { .. } | AdmitError::TtlInUse { .. } | AdmitError::Changed { .. } | _ => {
+            (End::NoQuorum, "")
+        }
     };
     Failure::new(end, &format!("cannot admit the nodes: {}{advice}", explain(error)))
 }

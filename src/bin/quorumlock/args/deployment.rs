@@ -118,8 +118,9 @@ pub(crate) struct Reset {
 /// End a long quarantine on Redis, PostgreSQL or MySQL, and clear the long TTL that the servers have recorded
 ///
 /// Make sure that no client holds a lock with a long TTL, or that lock can get a second holder.
-/// This command waits for --ttl, then admits the nodes. Clients may stay connected and hold other
+/// This command waits for up to --ttl, then admits the nodes. Clients may stay connected and hold other
 /// locks. Fencing tokens keep increasing. If the command fails or is interrupted, run it again.
+/// It never raises the recorded TTL to --ttl, so a shorter quarantine still ends on time.
 ///
 /// Exits with status 75 if it detects a lock with a longer TTL. A MySQL server must be quarantined;
 /// otherwise, the status is 64.
@@ -130,14 +131,15 @@ pub(crate) struct Reset {
 /// detect a holder that is cut off or older than 0.1.3. It never detects the locks of other
 /// libraries.
 ///
-/// On Redis, a quorum must be reachable, and --ttl becomes the nodes' longest TTL. Afterwards, run
+/// On Redis, a quorum must be reachable, and the command waits for all of --ttl. Afterwards, run
 /// BGSAVE on servers that persist only snapshots, because the next snapshot can be an hour away.
 /// Repeat the command if a server loads an older snapshot, if an unreachable node returns with its
 /// data, or if the nodes lose their data within 5 s, before every client has inspected them.
 ///
-/// On PostgreSQL, connect as the owner of the schema. The command checks the stored locks of all
-/// key prefixes, but cannot detect a lock that the server has lost. It waits only for the rest of
-/// the shortened quarantine.
+/// On PostgreSQL and MySQL, the command checks the stored locks of all key prefixes, but cannot
+/// detect a lock that the server has lost. It waits only for the rest of the shortened quarantine,
+/// and exits with status 69 if a client with a longer ttl or max_ttl restores that quarantine. On
+/// PostgreSQL, connect as the owner of the schema.
 #[derive(Args, Debug)]
 pub(crate) struct Admit {
     /// Longest TTL of any lock that may still be held; values below 10s count as 10s

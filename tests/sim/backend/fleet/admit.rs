@@ -275,3 +275,46 @@ async fn admit_changes_no_node_if_one_announcement_was_replaced() {
     assert!(matches!(result, Err(AdmitError::Changed { .. })), "{result:?}");
     assert!((0..3).all(|node| marker(&cluster, node).contains("state: waiting")));
 }
+
+#[tokio::test(start_paused = true)]
+async fn ttl_above_the_recorded_one_lengthens_no_quarantine() {
+    for (nodes, is_noticed) in [(1, true), (1, false), (3, true), (3, false)] {
+        let cluster = SimCluster::new(nodes);
+        (0..nodes).for_each(|node| cluster.set_persistence(node, Persistence::Always));
+        let former = former_holder(&cluster).await;
+        if !is_noticed {
+            former.shutdown().await;
+        }
+        restart(&cluster, [0]).await;
+
+        let plan = Locker::builder().sim(&cluster).ttl(SECS(300)).prepare_admit().await.unwrap();
+        let observe = async {
+            sleep(SECS(1)).await;
+            let locker = Locker::builder().sim(&cluster).connect_lazy().unwrap();
+            sleep(SECS(10)).await;
+            assert!(quarantine(&locker, 0) < LONG.as_secs(), "{nodes} nodes, {is_noticed}");
+            locker
+        };
+        let (result, locker) = tokio::join!(plan.apply(), observe);
+        result.unwrap();
+
+        sleep(SECS(10)).await;
+        restart(&cluster, [0]).await;
+        assert_eq!(quarantine(&locker, 0), LONG.as_secs() - 1, "{nodes} nodes, {is_noticed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn admit_admits_no_node_before_its_wait() {
+    let cluster = SimCluster::new(1);
+    let locker = connect_with(&cluster, Locker::builder()).await;
+    restart(&cluster, [0]).await;
+    locker.shutdown().await;
+    sleep(SECS(20)).await;
+
+    let check = async {
+        sleep(SECS(5)).await;
+        assert!(marker(&cluster, 0).contains("state: waiting"));
+    };
+    tokio::join!(admit(&cluster), check).0.unwrap();
+}

@@ -63,6 +63,13 @@ impl SimClient {
         self.world.with(|state| state.deployment.as_mut()?.latencies.insert(self.id, latency));
     }
 
+    /// Limits the rate at which this client uploads lock operations and lock scripts to all nodes.
+    #[doc(hidden)]
+    pub fn limit_upload(&self, bytes_per_second: u32) {
+        let uplink = super::uplink::Uplink::new(bytes_per_second);
+        self.world.with(|state| state.uplinks.insert(self.id, uplink));
+    }
+
     /// Closes this client's connections to one node. Requests already sent still reach the node.
     pub fn reset_link(&self, node: usize) {
         self.world.with(|state| state.reset_link(self.id, node));

@@ -114,3 +114,22 @@ async fn postgres_logs_explain_a_lock() {
 async fn mysql_logs_explain_a_lock() {
     logging::check(&Faulty::new(support::mysql::MySql::start())).await;
 }
+
+/// `tests/sim` and `tests/stores` run the same check on Redis and on a store.
+#[cfg(any(feature = "etcd", feature = "postgres"))]
+async fn check_backlog_of_releases(cx: Faulty) {
+    let (locker, other) = cx.long_ttl_pair().await;
+    Box::pin(support::own_releases::assert_backlog_refuses_no_call(&locker, &other)).await;
+}
+
+#[cfg(feature = "etcd")]
+#[tokio::test]
+async fn etcd_backlog_of_releases_refuses_no_call() {
+    check_backlog_of_releases(Faulty::new(support::etcd::Etcds::with_args(1, &[]))).await;
+}
+
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn postgres_backlog_of_releases_refuses_no_call() {
+    check_backlog_of_releases(Faulty::new(database::Database::direct())).await;
+}

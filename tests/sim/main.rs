@@ -22,6 +22,7 @@ mod support {
     pub mod admit;
     pub mod conformance;
     pub mod futures;
+    pub mod own_releases;
     pub mod seeds;
     pub mod sim_world;
     pub mod timing;

@@ -7,7 +7,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     model::{Fault, Model},
-    support::timing::{HOUR, MINUTE, MS, SECOND, SECS},
+    support::{
+        own_releases::assert_backlog_refuses_no_call,
+        timing::{HOUR, MINUTE, MS, SECOND, SECS},
+    },
 };
 
 #[tokio::test(start_paused = true)]
@@ -108,4 +111,27 @@ async fn background_releases_do_not_pile_up() {
         waits.push(!finished.await.unwrap().elapsed().is_zero());
     }
     assert_eq!(waits, [false, true]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn backlog_of_releases_refuses_no_call() {
+    let (model, cluster) = (Model::default(), SimCluster::new(1));
+    let connect = async || {
+        let builder = model.slower_by(MS(50)).builder_in(&cluster.client());
+        builder.ttl(10 * MINUTE).connect().await.unwrap()
+    };
+    Box::pin(assert_backlog_refuses_no_call(&connect().await, &connect().await)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_is_not_skipped_behind_a_stalled_release() {
+    let model = Model::default();
+    let locker = model.builder_in(&SimCluster::new(1).client()).ttl(MINUTE);
+    let locker = locker.connect().await.unwrap();
+    let guards = join_all((0..20).map(async |name| locker.acquire(&format!("{name}")).await)).await;
+    // The first releases occupy all slots for longer than the call waits for the last one.
+    model.state().failing = Some(("/lock/", Fault::SlowRequest(HOUR)));
+    drop(guards);
+    let result = locker.try_run("19", async |_| Ok::<(), RunError>(())).await;
+    assert!(matches!(result, Err(RunError::Acquire(_))), "{result:?}");
 }

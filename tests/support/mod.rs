@@ -30,6 +30,7 @@ pub mod futures;
 pub mod timing;
 pub mod checks;
 pub mod headroom;
+pub mod own_releases;
 pub mod client;
 pub mod acl;
 pub mod twin;

@@ -3,3 +3,4 @@
 #[cfg(target_os = "linux")]
 mod forking;
 mod io_thread;
+mod shutdown;

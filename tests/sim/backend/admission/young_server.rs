@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 use quorumlock::{
-    LockGuard, Locker, LockerBuilder,
+    ConnectError, LockGuard, Locker, LockerBuilder,
     sim::{LinkFaults, SimCluster},
 };
 use tokio::time::{Instant, sleep};
@@ -181,4 +181,31 @@ async fn empty_master_of_a_later_epoch_is_awaited_too() {
     let other = Locker::builder().sim(&cluster).ttl(MS(2_000)).connect().await.unwrap();
     let _next = other.try_acquire("r").await.unwrap();
     assert!(guard.is_lost());
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_young_servers_outlasts_a_reset_connection() {
+    for nodes in [1, 3] {
+        let cluster = remote(nodes, 0);
+        let process = cluster.client();
+        let reset = async {
+            sleep(MS(6_000)).await;
+            (0..nodes).for_each(|node| process.reset_link(node));
+        };
+        let (locker, ()) = tokio::join!(Locker::builder().sim_client(&process).connect(), reset);
+        drop(locker.unwrap().try_acquire("r").await.unwrap());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_a_young_server_that_stays_down_is_bounded() {
+    let cluster = remote(1, 0);
+    let crash = async {
+        sleep(MS(6_000)).await;
+        cluster.crash(0);
+    };
+    let (result, ()) = tokio::join!(Locker::builder().sim(&cluster).connect(), crash);
+    let Err(ConnectError::NoQuorum { waited, .. }) = result else { panic!("{result:?}") };
+    assert_eq!(waited, MS(17_000));
+    assert!(cluster.now() < MS(17_100));
 }

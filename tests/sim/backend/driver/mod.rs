@@ -7,4 +7,5 @@ mod latency;
 mod pending_releases;
 mod reclaim;
 mod reconnection;
+mod release_backlog;
 mod slow_nodes;

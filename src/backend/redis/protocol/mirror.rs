@@ -17,7 +17,11 @@ use std::sync::{
     atomic::{AtomicU8, Ordering},
 };
 
-use super::{FleetKeys, Inspection, Marker, admin::SCAN_START, script::mirrored_batch};
+use super::{
+    FleetKeys, Inspection, Marker,
+    admin::SCAN_START,
+    script::{for_upload, mirrored_batch},
+};
 use crate::types::{Key, fencing_token};
 
 /// The ACL permissions that a client needs to use the mirror.
@@ -27,7 +31,7 @@ const MIRROR_CURSOR: &str = "m";
 
 /// Returns [`mirrored_batch`] tagged with a server's `run_id`, like the other lock scripts.
 pub(crate) fn batch_script_for(run_id: &str) -> String {
-    format!("-- {run_id}\n{}", mirrored_batch())
+    for_upload(mirrored_batch(), run_id)
 }
 
 /// Returns the script that inspects the mirror, and reads, writes, deletes and lists keys.

@@ -7,6 +7,7 @@ pub(crate) mod fencing;
 pub(crate) mod marker;
 pub(crate) mod server_info;
 mod operation;
+mod compact;
 pub mod script;
 pub(crate) mod admin;
 pub(crate) mod mirror;

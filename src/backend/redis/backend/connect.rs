@@ -79,7 +79,7 @@ pub(crate) async fn wait_for_quorum(
         // During a failover, an address can briefly lead to a replica. That is only an error if it lasts
         // until the connect timeout.
         if let Some(error) = replica_error {
-            let has_changed = changes_by(wait.connect_deadline, &mut events).await;
+            let has_changed = changes_by(wait.final_deadline(&observed), &mut events).await;
             if has_changed {
                 continue;
             }
@@ -93,7 +93,8 @@ pub(crate) async fn wait_for_quorum(
         let has_changed = changes_by(deadline, &mut events).await;
         if !has_changed {
             // Reaching the deadline is not an error in itself: a connected quorum is enough.
-            return check_connected(observed, wait.started, timeout);
+            let limit = timeout.saturating_add(wait.extension(&observed));
+            return check_connected(observed, wait.started, limit);
         }
     }
 }
@@ -131,24 +132,33 @@ impl QuorumWait {
         }
     }
 
+    /// Returns how long the wait may exceed the connect timeout. A young server's wait goes on while
+    /// the client reconnects to it.
+    fn extension(&self, observed: &[NodeStatus]) -> Duration {
+        if self.needs_young_server(observed) { MAX_YOUNG_SERVER_WAIT } else { Duration::ZERO }
+    }
+
+    fn needs_young_server(&self, observed: &[NodeStatus]) -> bool {
+        self.awaits_young && count_voting(observed) < majority::quorum(observed.len())
+    }
+
+    fn final_deadline(&self, observed: &[NodeStatus]) -> Instant {
+        self.connect_deadline.checked_add(self.extension(observed)).unwrap_or(self.connect_deadline)
+    }
+
     /// Returns the deadline for the next change of a node's state, or `None` if connecting is done.
     fn deadline(&mut self, observed: &[NodeStatus]) -> Option<Instant> {
         let settled = count_settled(observed);
-        let voting = observed.iter().filter(|status| status.state == NodeState::Voting).count();
-        let quorum = majority::quorum(observed.len());
-        if settled < quorum {
-            return Some(self.connect_deadline);
+        let voting = count_voting(observed);
+        let final_deadline = self.final_deadline(observed);
+        if settled < majority::quorum(observed.len()) {
+            return Some(final_deadline);
         }
 
         // If the quorum needs a young server's vote, wait for its quarantine to end, even past the connect
         // timeout. Otherwise, a `try_acquire` right after connecting would fail.
-        let young_server_deadline = self
-            .connect_deadline
-            .checked_add(MAX_YOUNG_SERVER_WAIT)
-            .unwrap_or(self.connect_deadline);
-        let quorum_needs_young = self.awaits_young && voting < quorum;
-        if quorum_needs_young && any_votes_by(observed, young_server_deadline) {
-            return Some(young_server_deadline);
+        if self.needs_young_server(observed) && any_votes_by(observed, final_deadline) {
+            return Some(final_deadline);
         }
 
         // Keep waiting if a quarantine is about to end, or if the nodes that are being inspected would
@@ -156,7 +166,7 @@ impl QuorumWait {
         let expects_more_votes =
             any_votes_by(observed, due_after(SOON)) || needs_joining_nodes(observed, voting);
         if expects_more_votes {
-            return Some(self.connect_deadline);
+            return Some(final_deadline);
         }
         if settled == observed.len() {
             return None;
@@ -172,6 +182,10 @@ impl QuorumWait {
 /// Counts the nodes that are connected and inspected, whether or not they vote.
 fn count_settled(observed: &[NodeStatus]) -> usize {
     observed.iter().filter(|status| is_settled(&status.state)).count()
+}
+
+fn count_voting(observed: &[NodeStatus]) -> usize {
+    observed.iter().filter(|status| status.state == NodeState::Voting).count()
 }
 
 /// Fails if a node is unfit. During a failover, an address can briefly lead to a replica, so that

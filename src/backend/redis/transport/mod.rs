@@ -15,6 +15,7 @@
 
 mod config;
 pub(crate) mod reply;
+mod task;
 mod socket;
 mod connector;
 mod discovery;

@@ -11,9 +11,11 @@ use fred::{
         config::{Config, ConnectionConfig, Options, PerformanceConfig, TcpConfig},
     },
 };
-use tokio_util::task::AbortOnDropHandle;
 
-use super::reply::{CLOSED, failed_call, is_transient, unreachable};
+use super::{
+    reply::{CLOSED, failed_call, is_transient, unreachable},
+    task::Task,
+};
 use crate::types::NodeFailure;
 
 /// How many hand-off notifications a data connection buffers. Waiters that miss one retry later.
@@ -21,9 +23,6 @@ use crate::types::NodeFailure;
 const NOTIFICATION_BUFFER: usize = 128;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// fred's I/O task. Dropping it closes the connection.
-pub(super) type Task = AbortOnDropHandle<Result<(), Error>>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
@@ -64,7 +63,7 @@ impl Socket {
 
         // `None` is the reconnection policy: fred must not reconnect.
         let client = Client::new(config, Some(performance), Some(connection), None);
-        let mut task = AbortOnDropHandle::new(client.connect());
+        let mut task = Task::connect(&client);
         while !client.is_connected() {
             tokio::select! {
                 biased;

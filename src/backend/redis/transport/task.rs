@@ -1,0 +1,53 @@
+//! Ends the tasks that fred spawns for a connection.
+
+use std::{
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use fred::{clients::Client, error::Error, interfaces::ClientLike};
+use futures::FutureExt;
+use tokio::task::{JoinError, JoinHandle};
+
+/// fred's I/O task. Dropping it closes the connection.
+#[derive(Debug)]
+pub(super) struct Task {
+    handle: JoinHandle<Result<(), Error>>,
+    client: Client,
+}
+
+impl Task {
+    pub(super) fn connect(client: &Client) -> Self {
+        Self { handle: client.connect(), client: client.clone() }
+    }
+
+    pub(super) fn abort(&self) {
+        self.handle.abort();
+    }
+}
+
+impl Future for Task {
+    type Output = Result<Result<(), Error>, JoinError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.handle.poll_unpin(context)
+    }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.abort();
+        // An aborted I/O task leaves behind the task that refreshes credentials. `quit` would end
+        // that one only while it sleeps, and not while it calls the provider.
+        self.client.inner().as_ref().abort_credential_refresh_task();
+    }
+}
+
+/// Stands in for the inherent method of fred's client state, which takes precedence, but only exists
+/// if the application enables fred's `credential-provider` feature.
+#[allow(dead_code, reason = "unused with that feature")]
+trait WithoutCredentialProvider {
+    fn abort_credential_refresh_task(&self) {}
+}
+
+impl<T> WithoutCredentialProvider for T {}

@@ -1,7 +1,7 @@
 //! Tracks the releases that a node has not confirmed. The worker performs the I/O.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -21,13 +21,33 @@ pub(crate) struct Release {
     pub(crate) owner: OwnerId,
     /// Set for a failed attempt to resume, which restores the detached lock until this time instead.
     pub(crate) undo_until: Option<Moment>,
+    /// Whether a caller waits for the replies.
+    pub(crate) is_awaited: bool,
+}
+
+impl Release {
+    /// The approximate size of the request, which names the owner, the lock, its counter and its queue.
+    pub(super) fn bytes(&self) -> usize {
+        self.key.as_str().len().saturating_mul(3).saturating_add(OVERHEAD_BYTES)
+    }
+}
+
+/// The size of an owner ID and of the framing of a release.
+const OVERHEAD_BYTES: usize = 64;
+
+/// Whether a release is in flight, and how it left the queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Progress {
+    Unsent,
+    SentInTurn,
+    SentAhead,
 }
 
 #[derive(Debug)]
 struct PendingRelease {
     release: Release,
     reply_to: Option<ReplyTo>,
-    on_the_wire: bool,
+    progress: Progress,
     /// Whether this release blocks votes, because it was rejected or predates the node's recovery.
     missed: bool,
 }
@@ -39,7 +59,12 @@ struct PendingRelease {
 #[derive(Debug)]
 pub(super) struct PendingReleases {
     entries: ByOwner<PendingRelease>,
+    /// May include releases that have since been sent ahead.
     to_send: VecDeque<OwnerId>,
+    /// Indexes the releases that are not in flight by their key.
+    unsent: BTreeSet<(Key, OwnerId)>,
+    bytes_in_turn: usize,
+    bytes_ahead: usize,
     /// The rejected releases that await a retry, in the order of their rejection.
     to_retry: VecDeque<OwnerId>,
     missed: usize,
@@ -53,6 +78,9 @@ impl PendingReleases {
         Self {
             entries: ByOwner::default(),
             to_send: VecDeque::new(),
+            unsent: BTreeSet::new(),
+            bytes_in_turn: 0,
+            bytes_ahead: 0,
             to_retry: VecDeque::new(),
             missed: 0,
             is_rejecting: false,
@@ -62,6 +90,16 @@ impl PendingReleases {
 
     pub(super) fn len(&self) -> usize {
         self.entries.len()
+    }
+
+    /// The size of the releases in flight that [`next`](Self::next) has returned.
+    pub(super) fn bytes_in_turn(&self) -> usize {
+        self.bytes_in_turn
+    }
+
+    /// The size of the other releases in flight.
+    pub(super) fn bytes_ahead(&self) -> usize {
+        self.bytes_ahead
     }
 
     /// Whether the node has confirmed every release that blocks votes.
@@ -78,7 +116,8 @@ impl PendingReleases {
             }
             return;
         }
-        let entry = PendingRelease { release, reply_to, on_the_wire: false, missed: false };
+        self.unsent.insert((release.key.clone(), owner));
+        let entry = PendingRelease { release, reply_to, progress: Progress::Unsent, missed: false };
         self.entries.insert(owner, entry);
         self.to_send.push_back(owner);
         self.count.store(self.entries.len(), Ordering::Relaxed);
@@ -87,12 +126,62 @@ impl PendingReleases {
     /// Returns the owner of the next release to send, and marks it as in flight.
     pub(super) fn next(&mut self) -> Option<OwnerId> {
         while let Some(owner) = self.to_send.pop_front() {
-            if let Some(entry) = self.entries.get_mut(&owner) {
-                entry.on_the_wire = true;
+            if self.is_unsent(owner) {
+                self.set_progress(owner, Progress::SentInTurn);
                 return Some(owner);
             }
         }
         None
+    }
+
+    /// Marks a release as in flight before its turn. Returns `false` if it is in flight already.
+    pub(super) fn take_ahead(&mut self, owner: OwnerId) -> bool {
+        let is_unsent = self.is_unsent(owner);
+        if is_unsent {
+            self.set_progress(owner, Progress::SentAhead);
+        }
+        is_unsent
+    }
+
+    /// Returns the owners whose release of `key` is not in flight.
+    pub(super) fn unsent_owners(&self, key: &Key) -> Vec<OwnerId> {
+        if self.unsent.is_empty() {
+            return Vec::new();
+        }
+        let bound = |bits: u128| (key.clone(), OwnerId::of_bits(bits));
+        self.unsent.range(bound(0)..=bound(u128::MAX)).map(|(_, owner)| *owner).collect()
+    }
+
+    fn is_unsent(&self, owner: OwnerId) -> bool {
+        self.entries.get(&owner).is_some_and(|entry| entry.progress == Progress::Unsent)
+    }
+
+    fn set_progress(&mut self, owner: OwnerId, progress: Progress) {
+        self.forget_progress(owner);
+        let Some(entry) = self.entries.get_mut(&owner) else { return };
+        entry.progress = progress;
+
+        let bytes = entry.release.bytes();
+        match progress {
+            Progress::Unsent => {
+                self.unsent.insert((entry.release.key.clone(), owner));
+            }
+            Progress::SentInTurn => self.bytes_in_turn = self.bytes_in_turn.saturating_add(bytes),
+            Progress::SentAhead => self.bytes_ahead = self.bytes_ahead.saturating_add(bytes),
+        }
+    }
+
+    /// Removes a release from the index or the total that its progress has put it in.
+    fn forget_progress(&mut self, owner: OwnerId) {
+        let Some(entry) = self.entries.get(&owner) else { return };
+        let bytes = entry.release.bytes();
+        match entry.progress {
+            Progress::Unsent => {
+                self.unsent.remove(&(entry.release.key.clone(), owner));
+            }
+            Progress::SentInTurn => self.bytes_in_turn = self.bytes_in_turn.saturating_sub(bytes),
+            Progress::SentAhead => self.bytes_ahead = self.bytes_ahead.saturating_sub(bytes),
+        }
     }
 
     pub(super) fn get(&self, owner: OwnerId) -> Option<&Release> {
@@ -101,6 +190,7 @@ impl PendingReleases {
 
     /// Removes a completed release and delivers its outcome.
     pub(super) fn settle(&mut self, owner: OwnerId, outcome: Outcome) {
+        self.forget_progress(owner);
         let Some(entry) = self.entries.remove(owner) else { return };
         self.is_rejecting = false;
         self.count.store(self.entries.len(), Ordering::Relaxed);
@@ -119,8 +209,8 @@ impl PendingReleases {
 
     /// Reports a failure to the caller. The release stays pending.
     pub(super) fn unanswered(&mut self, owner: OwnerId, failure: NodeFailure) {
+        self.set_progress(owner, Progress::Unsent);
         if let Some(entry) = self.entries.get_mut(&owner) {
-            entry.on_the_wire = false;
             if let Some(reply_to) = entry.reply_to.take() {
                 reply_to.send(Err(failure));
             }
@@ -129,9 +219,7 @@ impl PendingReleases {
 
     /// Marks a release for resending after `NOSCRIPT`. The caller keeps waiting.
     pub(super) fn requeue(&mut self, owner: OwnerId) {
-        if let Some(entry) = self.entries.get_mut(&owner) {
-            entry.on_the_wire = false;
-        }
+        self.set_progress(owner, Progress::Unsent);
     }
 
     /// Reports an error reply, and blocks votes until the release succeeds.
@@ -155,8 +243,7 @@ impl PendingReleases {
     /// Queues every release that is not in flight. While the node rejects releases, it queues only one
     /// of the missed ones: each `READONLY` replaces the connection, so a new one proves no recovery.
     pub(super) fn send_again(&mut self) {
-        let idle = self.entries.iter().filter(|(_, entry)| !entry.on_the_wire);
-        let mut idle: Vec<_> = idle.map(|(owner, _)| *owner).collect();
+        let mut idle: Vec<_> = self.unsent.iter().map(|(_, owner)| *owner).collect();
         idle.sort_unstable();
 
         self.to_retry = VecDeque::new();
@@ -186,7 +273,7 @@ mod tests {
     use super::*;
 
     fn release(owner: OwnerId) -> Release {
-        Release { key: Key::new("k"), owner, undo_until: None }
+        Release { key: Key::new("k"), owner, undo_until: None, is_awaited: false }
     }
     use crate::types::Answer;
 
@@ -250,6 +337,28 @@ mod tests {
         }
         pending_releases.settle(owner, Ok(Answer::Done));
         assert!(pending_releases.caught_up());
+    }
+
+    #[test]
+    fn release_that_was_sent_ahead_loses_its_turn() {
+        let owners = [OwnerId::of_bits(1), OwnerId::of_bits(2)];
+        let key = Key::new("k");
+        let mut pending_releases = pending_releases(&owners);
+        assert_eq!(pending_releases.unsent_owners(&key), owners);
+        assert_eq!(pending_releases.unsent_owners(&Key::new("other")), []);
+
+        assert!(pending_releases.take_ahead(owners[1]));
+        assert!(!pending_releases.take_ahead(owners[1]));
+        assert_eq!(sent(&mut pending_releases), [owners[0]]);
+        assert_eq!(pending_releases.unsent_owners(&key), []);
+
+        pending_releases.requeue(owners[1]);
+        assert_eq!(pending_releases.unsent_owners(&key), [owners[1]]);
+        for owner in owners {
+            pending_releases.settle(owner, Ok(Answer::Done));
+        }
+        assert_eq!(pending_releases.unsent_owners(&key), []);
+        assert_eq!((pending_releases.bytes_in_turn(), pending_releases.bytes_ahead()), (0, 0));
     }
 
     #[test]

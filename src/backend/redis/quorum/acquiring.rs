@@ -31,9 +31,9 @@ impl Acquiring {
     /// Records that the owner may have a key or queue entry on these nodes.
     pub(super) fn insert(&self, owner: OwnerId, key: &Key, nodes: u64, undo_until: Option<Moment>) {
         let mut by_owner = self.by_owner();
-        let (_, requested) = by_owner
-            .entry(owner)
-            .or_insert_with(|| (Release { key: key.clone(), owner, undo_until }, 0));
+        let (_, requested) = by_owner.entry(owner).or_insert_with(|| {
+            (Release { key: key.clone(), owner, undo_until, is_awaited: false }, 0)
+        });
         *requested |= nodes;
     }
 

@@ -151,7 +151,12 @@ impl Quorum {
         for (index, driver) in self.drivers.iter().enumerate() {
             if is_selected(index) {
                 driver.release(
-                    Release { key: key.clone(), owner: id.owner(), undo_until: None },
+                    Release {
+                        key: key.clone(),
+                        owner: id.owner(),
+                        undo_until: None,
+                        is_awaited: false,
+                    },
                     None,
                 );
             }

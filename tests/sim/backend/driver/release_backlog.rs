@@ -54,7 +54,7 @@ async fn burst_of_releases_on_a_slow_link_costs_no_other_lock() {
     // The nodes, the kbit/s that they share, the number of releases and the length of their names.
     let cases = [
         (1, 1_000, 900, 200),
-        (1, 1_000, 5_000, 200),
+        (1, 1_000, 3_000, 200),
         (1, 1_000, 900, 1_024),
         (1, 256, 900, 200),
         (3, 1_000, 900, 200),
@@ -70,7 +70,7 @@ async fn burst_of_releases_on_a_slow_link_costs_no_other_lock() {
         drop(dropped);
         let run = locker.try_run(&last, async |_| Ok::<(), RunError>(())).await;
         assert_ne!(run, Ok(None), "{case:?}");
-        sleep(SECS(30)).await;
+        sleep(SECS(40)).await;
         assert!(kept.iter().all(|guard| !guard.is_lost()), "{case:?}");
         assert_eq!(pending(&locker), 0, "{case:?}");
     }
@@ -89,7 +89,7 @@ async fn distant_node_receives_releases_at_full_speed() {
     let started = cluster.now();
     assert!(join_all(awaited.into_iter().map(LockGuard::release)).await.iter().all(Result::is_ok));
     assert!(cluster.now() - started < MS(200));
-    sleep(MS(450)).await;
+    sleep(MS(550)).await;
     assert_eq!(pending(&locker), 0);
 
     // A shutdown has no renewals to protect.

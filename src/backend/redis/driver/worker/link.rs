@@ -20,6 +20,7 @@ use crate::{
         driver::{
             connection::{Change, Connection, Outage},
             pause::Pause,
+            release_window::ReleaseWindow,
         },
         protocol::{Link, LinkEvent, Node},
     },
@@ -57,6 +58,7 @@ impl<N: Node> Worker<N> {
         self.admission.inspect(&link, REPLY_TIMEOUT);
         self.connection = Connection::Open { link, probe_again: None };
         self.pause = Pause::default();
+        self.release_window = ReleaseWindow::default();
         self.stale.clear();
         self.resume();
     }

@@ -2,18 +2,28 @@
 
 use std::sync::atomic::Ordering;
 
+use tokio::time::Instant;
+
 use super::{REPLY_TIMEOUT, RETRY_RELEASE, Worker, limits};
 use crate::{
     backend::{
         capacity::Class,
         redis::{
-            driver::{Release, ReplyTo, connection::Connection, in_flight::Call},
+            driver::{
+                Release, ReplyTo,
+                connection::Connection,
+                in_flight::{Call, Limits},
+            },
             protocol::{Node, Operation},
         },
     },
     runtime::due_after,
-    types::{Answer, NodeFailure, Outcome, OwnerId, millis},
+    types::{Answer, Key, NodeFailure, Outcome, OwnerId, millis},
 };
+
+/// The limit on the releases that bypass the window because their callers wait. It admits about a
+/// thousand short names, and takes 1.2 s at 1 Mbit/s.
+const MAX_AWAITED_BYTES: usize = 144 * 1024;
 
 impl<N: Node> Worker<N> {
     /// Discards the owner's state on this node, and queues its release.
@@ -24,7 +34,12 @@ impl<N: Node> Worker<N> {
         self.in_doubt.remove(&owner);
         self.admission.reclaims.forget(owner);
 
+        // A caller's timeout leaves no time for the window to grow.
+        let is_awaited = release.is_awaited;
         self.pending_releases.insert(release, reply_to);
+        if is_awaited && self.has_room_for_awaited_release() {
+            self.send_ahead(owner);
+        }
         self.send_releases();
         if let Some(unavailable) = self.connection.unavailable() {
             self.log_pending_release(owner, &unavailable);
@@ -41,11 +56,52 @@ impl<N: Node> Worker<N> {
 
     /// Sends queued releases while the node is available, up to the in-flight limit.
     pub(super) fn send_releases(&mut self) {
-        while self.connection.unavailable().is_none() && self.calls.releases() < self.max_releases()
-        {
+        while self.connection.unavailable().is_none() && self.has_room_for_release() {
             let Some(owner) = self.pending_releases.next() else { break };
             self.send_release(owner);
         }
+    }
+
+    /// Sends the queued releases of one lock, whatever the limits.
+    pub(super) fn send_releases_of(&mut self, key: &Key) {
+        for owner in self.pending_releases.unsent_owners(key) {
+            self.send_ahead(owner);
+        }
+    }
+
+    /// Sends a release before its turn, unless the node is unavailable or has missed releases.
+    fn send_ahead(&mut self, owner: OwnerId) {
+        let may_send = self.connection.unavailable().is_none() && self.pending_releases.caught_up();
+        if may_send && self.pending_releases.take_ahead(owner) {
+            self.send_release(owner);
+        }
+    }
+
+    fn has_room_for_release(&self) -> bool {
+        let releases = self.calls.releases();
+        if releases >= self.max_releases() {
+            return false;
+        }
+
+        // The window protects renewals, which a shutdown has stopped. Releases must also keep pace
+        // with acquisitions, or their backlog would grow without bound.
+        let acquires = self.status_sender.in_flight.counter(Class::Acquire).load(Ordering::Relaxed);
+        self.release_window.has_room(self.pending_releases.bytes_in_turn())
+            || self.lifecycle.is_draining()
+            || releases < acquires
+    }
+
+    fn has_room_for_awaited_release(&self) -> bool {
+        self.calls.releases() < self.max_releases()
+            && self.pending_releases.bytes_ahead() < MAX_AWAITED_BYTES
+    }
+
+    /// Reports the duration of a release that has just ended to the window.
+    pub(super) fn adapt_release_window(&mut self, owner: OwnerId, limits: Limits) {
+        let Some(release) = self.pending_releases.get(owner) else { return };
+        let time_left = limits.until.saturating_duration_since(Instant::now());
+        let took = REPLY_TIMEOUT.saturating_sub(time_left);
+        self.release_window.record(release.bytes(), took, self.pending_releases.bytes_in_turn());
     }
 
     /// The limit on releases in flight. It is lower while many renewals are in flight, because a

@@ -47,7 +47,8 @@ impl<N: Node> Worker<N> {
         let timed_out = matches!(outcome, Err(NodeFailure::Timeout { .. }));
         match call {
             Call::LockRequest(request) => self.request_completed(*request, outcome),
-            Call::Release { owner, .. } => {
+            Call::Release { owner, limits } => {
+                self.adapt_release_window(owner, limits);
                 self.release_answered(owner, outcome);
                 if timed_out {
                     self.retire_link();

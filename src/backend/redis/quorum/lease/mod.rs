@@ -322,6 +322,7 @@ impl Lease {
 
     /// Releases the lock and waits for a majority to confirm that it was still held.
     pub(crate) async fn release(&self) -> Result<(), ReleaseError> {
+        self.state().claim.prioritize_release();
         self.release_in_background();
         let (was_lost, round) = {
             let mut state = self.state();

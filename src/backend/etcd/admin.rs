@@ -77,6 +77,10 @@ impl Session {
 
     /// Reads the range that covers all `names`, which must differ only in their last digits.
     pub(super) async fn occupancy(&self, names: &[String]) -> Result<Vec<Occupancy>, NodeReports> {
+        let finish =
+            |name: &String| self.leases.finish_revocations(self.keys.queue(name), RETRY_TIMEOUT);
+        try_join_all(names.iter().map(finish)).await?;
+
         let first = names.first().map_or("", String::as_str);
         let held = self
             .list(RecordKind::Lock, first.trim_end_matches(|c: char| c.is_ascii_digit()))

@@ -13,7 +13,10 @@ use std::{
 };
 
 use etcd_client::{Client, Error, LeaseGrantOptions, LeaseKeepAliveResponse};
-use futures::{FutureExt, TryFutureExt, future::join_all};
+use futures::{
+    FutureExt, TryFutureExt,
+    future::{join_all, try_join_all},
+};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
@@ -46,6 +49,8 @@ pub(super) struct LeasePool {
     spares: Mutex<Vec<Spare>>,
     /// The leases that may have a key in a lock's queue.
     in_use: Mutex<BTreeSet<i64>>,
+    /// The leases that await their revocation, by the queue in which they may have a key.
+    revoking: Mutex<BTreeSet<(String, i64)>>,
     pub(super) pending_revocations: Arc<AtomicUsize>,
 }
 
@@ -56,6 +61,8 @@ pub(super) struct Lease {
     timer: LeaseTimer,
     /// The key in the lock's queue and its create revision, once it is created.
     key: OnceLock<(String, i64)>,
+    /// The queue in which the lease may have a key, even if no reply has confirmed that.
+    entered: Mutex<Option<String>>,
     /// Whether this value is no longer responsible for revoking the lease.
     is_detached: AtomicBool,
     is_held: AtomicBool,
@@ -128,6 +135,7 @@ impl Lease {
             id,
             timer,
             key: OnceLock::new(),
+            entered: Mutex::default(),
             is_detached: AtomicBool::new(false),
             is_held: AtomicBool::new(false),
             failing_since: Mutex::default(),
@@ -183,6 +191,16 @@ impl Lease {
         let (key, _) = self.key.get()?;
         let (queue, _) = key.rsplit_once('/')?;
         Some(queue)
+    }
+
+    /// Records that a request may create a key with this lease in `queue`.
+    pub(super) fn may_enter(&self, queue: &str) {
+        *self.entered.lock() = Some(queue.to_owned());
+    }
+
+    /// Records that no request has created a key with this lease, or still can.
+    pub(super) fn has_not_entered(&self) {
+        *self.entered.lock() = None;
     }
 
     /// Makes later renewals require this key.
@@ -323,7 +341,14 @@ impl Lease {
         }
         let pool = Arc::clone(&self.pool);
         let id = self.id;
-        self.pool.members.dispatcher.submit(async move { pool.revoke_in_use(id).await });
+        let entry = self.entered.lock().take().map(|queue| (queue, id));
+        pool.revoking.lock().extend(entry.clone());
+        self.pool.members.dispatcher.submit(async move {
+            pool.revoke_in_use(id).await;
+            if let Some(entry) = entry {
+                pool.revoking.lock().remove(&entry);
+            }
+        });
     }
 }
 
@@ -342,6 +367,7 @@ impl LeasePool {
             clock,
             spares: Mutex::default(),
             in_use: Mutex::default(),
+            revoking: Mutex::default(),
             pending_revocations: Arc::default(),
         }
     }
@@ -361,10 +387,31 @@ impl LeasePool {
 
     /// Revokes a lease, which deletes its keys.
     pub(super) async fn revoke(&self, id: i64, limit: Duration) -> Outcome<()> {
+        self.revoke_as(Class::Release, id, limit).await
+    }
+
+    /// Completes this client's background revocations in `queue`, so that a dropped guard does not
+    /// refuse the next call. They may be queued behind thousands of others, so this repeats them.
+    pub(super) async fn finish_revocations(
+        &self,
+        queue: String,
+        limit: Duration,
+    ) -> Result<(), NodeReports> {
+        let range = (queue.clone(), i64::MIN)..=(queue, i64::MAX);
+        let entries: Vec<_> = self.revoking.lock().range(range).cloned().collect();
+        let revocations = entries.into_iter().map(|(queue, id)| async move {
+            self.revoke_as(Class::Acquire, id, limit).await?;
+            self.revoking.lock().remove(&(queue, id));
+            Ok(())
+        });
+        try_join_all(revocations).await.map(drop)
+    }
+
+    async fn revoke_as(&self, class: Class, id: i64, limit: Duration) -> Outcome<()> {
         let revoke = move |client: Arc<Client>| async move {
             none_if(client.lease_client().revoke(id).await, NOT_FOUND)
         };
-        self.members.call(Class::Release, limit, revoke).await.map(|reply| reply.with(()))
+        self.members.call(class, limit, revoke).await.map(|reply| reply.with(()))
     }
 
     /// Revokes a lease that a shutdown would otherwise revoke.

@@ -176,6 +176,7 @@ impl Session {
 
         let queue = self.keys.queue(name);
         let key = format!("{queue}{owner}");
+        lease.may_enter(&queue);
         Ok(Claim {
             renewal,
             lease,
@@ -239,6 +240,9 @@ impl Session {
         until: Moment,
         is_retry: bool,
     ) -> Result<Option<Claim>> {
+        let limit = until.since(self.clock.now());
+        self.leases.finish_revocations(self.keys.queue(name), limit).await.map_err(unavailable)?;
+
         let limit = until.since(self.clock.now());
         // Fail if other acquisitions use up the headroom while this one waits for its lease. If the
         // request for the lease was already sent, that lease has no key and expires.
@@ -380,7 +384,12 @@ impl Claim {
                 self.read(until).await
             }
             // The acquisition cannot wait, and `first` holds the lock.
-            first => Err(self.contended_error(first, &response).await),
+            first => {
+                if !self.may_reappear {
+                    self.lease.has_not_entered();
+                }
+                Err(self.contended_error(first, &response).await)
+            }
         }
     }
 
@@ -391,6 +400,7 @@ impl Claim {
         let renewal = renewals.register(Arc::clone(&lease));
         renewals.check_open().ok()?;
 
+        lease.may_enter(&self.queue);
         let put = TxnOp::put(&*self.key, &**identity, Some(PutOptions::new().with_lease(lease.id)));
         let moved = self.if_present(Class::Acquire, RETRY_TIMEOUT, put).await.ok()?;
         if !moved.value.succeeded() {

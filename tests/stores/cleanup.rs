@@ -118,7 +118,7 @@ async fn backlog_of_releases_refuses_no_call() {
     let (model, cluster) = (Model::default(), SimCluster::new(1));
     let connect = async || {
         let builder = model.slower_by(MS(50)).builder_in(&cluster.client());
-        builder.ttl(10 * MINUTE).connect().await.unwrap()
+        builder.ttl(10 * MINUTE).max_ttl(10 * MINUTE).connect().await.unwrap()
     };
     Box::pin(assert_backlog_refuses_no_call(&connect().await, &connect().await)).await;
 }

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt, future::join_all, stream};
 
 use super::{
     calls::{Class, SCAN_TIMEOUT, TRIES, too_many_conflicts},
@@ -74,9 +74,8 @@ impl Session {
             return Ok(holders.iter().map(|holder| Occupancy::of(holder.is_some())).collect());
         };
 
-        for name in names {
-            self.claims.after_releases(&self.keys.of(RecordKind::Lock, name)).await;
-        }
+        let keys: Vec<_> = names.iter().map(|name| self.keys.of(RecordKind::Lock, name)).collect();
+        join_all(keys.iter().map(|key| self.claims.after_releases(key))).await;
         let locks = self.entries(RecordKind::Lock, prefix, self.calls.timeout).await?;
         let is_held = |name: &String| locks.get(name).and_then(describe).is_some();
         Ok(names.iter().map(is_held).map(Occupancy::of).collect())

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use futures::FutureExt;
+use futures::{FutureExt, future::join_all};
 use tokio::{
     sync::{Mutex as AsyncMutex, MutexGuard as AsyncMutexGuard, Notify, Semaphore},
     task::unconstrained,
@@ -57,7 +57,14 @@ pub(super) struct Claims {
     retries: Semaphore,
     open: Mutex<BTreeMap<OwnerId, Weak<Tracked>>>,
     /// By lock key, the background releases that have not finished their first try.
-    first_tries: Mutex<BTreeMap<(String, OwnerId), CancellationToken>>,
+    first_tries: Mutex<BTreeMap<(String, OwnerId), Unfinished>>,
+}
+
+/// The first try of a background release, as other calls see it.
+#[derive(Clone)]
+struct Unfinished {
+    tracked: Weak<Tracked>,
+    finished: CancellationToken,
 }
 
 /// A claim that operations share.
@@ -146,13 +153,30 @@ impl Claims {
         }
 
         let bound = |bits: u128| (key.to_owned(), OwnerId::of_bits(bits));
-        let running: Vec<CancellationToken> = (self.first_tries.lock())
+        let unfinished: Vec<Unfinished> = (self.first_tries.lock())
             .range(bound(0)..=bound(u128::MAX))
-            .map(|(_, finished)| finished.clone())
+            .map(|(_, unfinished)| unfinished.clone())
             .collect();
-        if !running.is_empty() {
-            let all = futures::future::join_all(running.iter().map(CancellationToken::cancelled));
-            timeout(self.calls.timeout, all).await.ok();
+        join_all(unfinished.into_iter().map(Unfinished::complete)).await;
+    }
+}
+
+impl Unfinished {
+    /// Waits for the first try. That may be queued behind thousands of others, so this also releases
+    /// the claim with an acquisition's slot. The later of the two finds nothing to release.
+    async fn complete(self) {
+        let Some(tracked) = self.tracked.upgrade() else { return };
+        let limit = tracked.claims.calls.timeout;
+        let release = timeout(limit, Arc::clone(&tracked).release(Class::Acquire, limit));
+        tokio::select! {
+            biased;
+            () = self.finished.cancelled() => {}
+            result = release => {
+                if !matches!(result, Ok(Ok(_))) {
+                    // The caller goes on, and must not mistake this claim for another holder.
+                    tracked.record_failure();
+                }
+            }
         }
     }
 }
@@ -235,7 +259,8 @@ impl Tracked {
         // Otherwise, a task releases the claim, with retries. This client's next acquisition of the
         // lock waits for the first try, whose end drops `first_try` and thus signals `finished`.
         let finished = CancellationToken::new();
-        claims.first_tries.lock().insert((self.key.clone(), self.owner), finished.clone());
+        let unfinished = Unfinished { tracked: Arc::downgrade(self), finished: finished.clone() };
+        claims.first_tries.lock().insert((self.key.clone(), self.owner), unfinished);
         let first_try = FirstTry { tracked: Arc::clone(self), _finished: finished.drop_guard() };
         claims.pending_releases.fetch_add(1, Ordering::Relaxed);
         let retries = Arc::clone(self).release_with_retries(first_try);

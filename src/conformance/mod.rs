@@ -155,7 +155,7 @@ impl<S: Store> Suite<S> {
     ///
     /// Cancel safe.
     pub async fn run(&self) -> Result<(), Failures> {
-        self.check_contract().await?;
+        self.check_contract().boxed_local().await?;
         let connect = Rc::clone(&self.connect);
         let cx = Context {
             has_virtual_time: connect().profile().locality == Locality::InProcess,
@@ -164,9 +164,10 @@ impl<S: Store> Suite<S> {
             nodes: 1,
             can_extend_beyond_ttl: true,
         };
-        let mut failures = runner::concurrently(&cx, &cases::basic_cases()).await;
+        let mut failures = runner::concurrently(&cx, &cases::basic_cases()).boxed_local().await;
         for case in cases::LOAD_CASES {
-            failures.extend(runner::concurrently(&cx, std::slice::from_ref(case)).await);
+            failures
+                .extend(runner::concurrently(&cx, std::slice::from_ref(case)).boxed_local().await);
         }
         Failures::check(failures)
     }
@@ -194,12 +195,12 @@ impl<S: Store> Suite<S> {
         let disruption = self.disruption.clone();
         let subject = Subject { connect, prefix: random_prefix() + "/", disruption };
         let checks = Subject::CASES.iter().map(|case| runner::run(case, &subject));
-        let results = futures::future::join_all(checks).await;
+        let results = futures::future::join_all(checks).boxed_local().await;
         let mut failures: Vec<Failure> = results.into_iter().filter_map(Result::err).collect();
 
         let disruptive = if self.disruption.is_some() { Subject::DISRUPTIVE_CASES } else { &[] };
         for case in Subject::RACES.iter().chain(disruptive) {
-            failures.extend(runner::run(case, &subject).await.err());
+            failures.extend(runner::run(case, &subject).boxed_local().await.err());
         }
         Failures::check(failures)
     }

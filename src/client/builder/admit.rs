@@ -1,5 +1,7 @@
 //! Prepares the early end of a long quarantine.
 
+use futures::FutureExt;
+
 use super::{
     LockerBuilder,
     scheme::{BackendKind, select_backend},
@@ -53,18 +55,20 @@ impl LockerBuilder {
             let nodes = client.nodes(self.connection.timeout);
             let environment = client.environment(tokio::runtime::Handle::current());
             let fleet = self.fleet(&nodes, &identity);
-            return prepare_redis(nodes, fleet, ttl, environment.clock, environment.random).await;
+            return prepare_redis(nodes, fleet, ttl, environment.clock, environment.random)
+                .boxed()
+                .await;
         }
 
         match select_backend(&self.servers).map_err(ConnectError::from)? {
             BackendKind::Redis => {
                 let nodes = self.redis_nodes()?;
                 let fleet = self.fleet(&nodes, &identity);
-                prepare_redis(nodes, fleet, ttl, Clock::System, RandomSource::System).await
+                prepare_redis(nodes, fleet, ttl, Clock::System, RandomSource::System).boxed().await
             }
             #[cfg(feature = "mysql")]
             BackendKind::Store(super::scheme::Builtin::MySql) => {
-                crate::backend::store::mysql::admit::prepare(self.open_mysql()?, ttl).await
+                crate::backend::store::mysql::admit::prepare(self.open_mysql()?, ttl).boxed().await
             }
             BackendKind::Store(_) => Err(AdmitError::Unsupported {
                 reason: "only Redis, PostgreSQL and MySQL can be admitted",
@@ -74,7 +78,7 @@ impl LockerBuilder {
                 reason: "etcd has no quarantine, so there is nothing to admit",
             }),
             #[cfg(feature = "postgres")]
-            BackendKind::Postgres => self.prepare_postgres_admit(ttl).await,
+            BackendKind::Postgres => self.prepare_postgres_admit(ttl).boxed().await,
         }
     }
 

@@ -8,10 +8,13 @@ use std::{future::pending, hint::black_box, ops::ControlFlow, time::Duration};
 
 use fred::clients::Client;
 use quorumlock::{
-    AllGuard, Election, FencedGuard, FencingToken, FleetAdmission, LockGuard, LockOptions, Locker,
-    NodeEvents, RunError,
+    AllGuard, Election, FencedGuard, FencingToken, FleetAdmission, FleetReset, LockGuard,
+    LockOptions, Locker, NodeEvents, RunError,
+    conformance::{self, Suite},
     etcd::{Etcd, EtcdGuard},
     fenced::{self, redis::Fence},
+    sim::SimClient,
+    store::MemoryStore,
 };
 use tracing::instrument;
 
@@ -44,6 +47,7 @@ fn main() {
 
 fn spawn() {
     tokio::spawn(level_1());
+    tokio::task::spawn_local(local_1());
 }
 
 /// Stands for an argument whose value does not matter.
@@ -68,6 +72,8 @@ async fn level_9() {
         Locker::single_node(NAME),
         Locker::builder().connect(),
         Locker::builder().prepare_reset(any()),
+        Locker::builder().prepare_admit(),
+        any::<FleetReset>().apply(),
         any::<FleetAdmission>().apply(),
         any::<&mut NodeEvents>().next(),
         locker.wait_until_connected(TIME),
@@ -173,6 +179,21 @@ async fn level_9() {
         fenced::sqlx::check(any(), NAME, TOKEN),
         fenced::sqlx::mysql::check(any(), NAME, TOKEN),
         fenced::sqlx::sqlite::check(any(), NAME, TOKEN),
+    }
+}
+
+nest!(local_1, local_2, local_3, local_4, local_5, local_6, local_7, local_8, local_9);
+
+/// Awaits the futures of the test tools, which need not be `Send`.
+#[instrument]
+async fn local_9() {
+    let suite: &Suite<MemoryStore> = any();
+    await_each! {
+        conformance::run(any::<MemoryStore>),
+        suite.run(),
+        suite.check_contract(),
+        suite.chaos(TIME),
+        any::<&SimClient>().run(work()),
     }
 }
 

@@ -20,7 +20,7 @@ mod tests;
 
 use std::{cmp::Reverse, time::Duration};
 
-use futures::future::join_all;
+use futures::{FutureExt, future::join_all};
 use tokio::time::sleep;
 
 use self::{
@@ -172,15 +172,15 @@ impl FleetReset {
     pub async fn apply(self) -> Result<usize, ResetError> {
         // A survey reads the state of every node. A difference between two surveys shows that a client is
         // still running. First compare with the survey from when this reset was prepared.
-        let (servers, mut watched) = survey(&self.old, &self.new).await?;
+        let (servers, mut watched) = survey(&self.old, &self.new).boxed().await?;
         watched.check_unchanged(&self.survey)?;
 
         // Write markers under which any grant leaves a trace, wait for the old locks to expire, and compare
         // again.
         let watch = |node: &Surveyed| watched_marker(&node.info, OwnerId::random().to_string());
-        replace_markers(&servers, &mut watched, watch).await?;
-        sleep(self.wait()).await;
-        let (servers, mut idle) = survey(&self.old, &self.new).await?;
+        replace_markers(&servers, &mut watched, watch).boxed().await?;
+        sleep(self.wait()).boxed().await;
+        let (servers, mut idle) = survey(&self.old, &self.new).boxed().await?;
         idle.check_unchanged(&watched)?;
 
         // Stop all nodes from granting locks: suspend the new ones, and retire the other old ones.
@@ -189,20 +189,20 @@ impl FleetReset {
         // The markers list the recent resets. The token floor also serves as this reset's number.
         let history = idle.history(floor);
         let withdraw = |node: &Surveyed| Some(self.unusable_marker(node, floor, &history));
-        replace_markers(&servers, &mut idle, withdraw).await?;
+        replace_markers(&servers, &mut idle, withdraw).boxed().await?;
 
         // The nodes could issue fencing tokens until they were suspended, so read the token floor again.
         // Like every survey, this also fails if a node has a lock.
-        let (servers, retired) = survey(&self.old, &self.new).await?;
+        let (servers, retired) = survey(&self.old, &self.new).boxed().await?;
         let floor = floor.max(retired.floor(Clock::System.unix_ms()));
-        let copied = self.copy_records(&servers).await?;
+        let copied = self.copy_records(&servers).boxed().await?;
 
         // Admit the new nodes. This fails unless they still have the markers that suspended them, which
         // `idle` records.
         let admit = |node: &Surveyed| {
             node.is_new.then(|| self.admitted_marker(node, floor, &history).into_initial())
         };
-        replace_markers(&servers, &mut idle, admit).await?;
+        replace_markers(&servers, &mut idle, admit).boxed().await?;
         Ok(copied)
     }
 

@@ -15,13 +15,11 @@ use crate::{
 
 const FAR: Shape = Shape { commit: Duration::from_millis(100), ..DISTANT };
 
-/// Fills the slots of acquisitions and of both kinds of release, and never returns. The limit on held
-/// locks does not delay these calls.
+/// Takes locks in many tasks, releases them in both ways, and never returns.
 async fn churn(locker: &Locker) {
-    let unrenewed = locker.with_options(LockOptions::new().without_renewal());
     let churn = async |task: u32| {
         for round in 0..u32::MAX {
-            match unrenewed.acquire(&format!("short{task}-{round}")).await {
+            match locker.acquire(&format!("short{task}-{round}")).await {
                 Ok(guard) if task.is_multiple_of(2) => drop(guard.release().await),
                 result => drop(result),
             }
@@ -34,18 +32,31 @@ async fn churn(locker: &Locker) {
 async fn full_client_survives_half_speed_during_churn_and_a_burst_of_releases() {
     for shape in [SERIAL, FAR] {
         let (store, locker) = Limited::connect(shape).await;
-        let unrenewed = LockOptions::new().without_renewal().ttl(6 * TTL);
-        let burst = take(&locker.with_options(unrenewed), "burst", 1_000, 8).await;
-        let guards = take_all(&locker, "held", 8, MS(0)).await;
+        let mut guards = take_all(&locker, "held", 8, MS(0)).await;
 
-        drop(burst);
+        guards.truncate(guards.len() * 3 / 4);
         tokio::select! {
             () = churn(&locker) => unreachable!(),
             () = assert_survive_half_speed(&store, &guards, TTL) => {}
         }
-        let peak = store.disk().peak_writes;
-        assert!(peak <= 4 * shape.declared, "{peak} on {shape:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewals_keep_their_borrowed_slots_while_all_other_calls_queue() {
+    let (store, locker) = Limited::connect(FAR).await;
+    // The limit on held locks does not delay these.
+    let unrenewed = locker.with_options(LockOptions::new().without_renewal().ttl(6 * TTL));
+    let burst = take(&unrenewed, "burst", 1_000, 8).await;
+    let guards = take_all(&locker, "held", 8, MS(0)).await;
+
+    drop(burst);
+    tokio::select! {
+        () = churn(&unrenewed) => unreachable!(),
+        () = assert_survive_half_speed(&store, &guards, TTL) => {}
+    }
+    let peak = store.disk().peak_writes;
+    assert!((3 * FAR.declared..=4 * FAR.declared).contains(&peak), "{peak}");
 }
 
 #[tokio::test(start_paused = true)]

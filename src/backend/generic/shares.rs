@@ -64,10 +64,12 @@ impl PerClass<usize> {
 
 #[derive(Debug)]
 pub(super) struct Shares {
-    /// The slots that each class other than renewals can always get.
+    /// The slots of each other class that renewals never borrow.
     minimum: usize,
     /// The most slots that each of those classes may use.
     maximum: usize,
+    /// The most slots that acquisitions and background releases may each use while renewals queue.
+    yielding: usize,
     /// The slots that are not part of a minimum.
     shared: usize,
     own_renewals: usize,
@@ -87,9 +89,16 @@ impl Shares {
         // A store that batches renewals already has slots for as many as its batches can carry.
         let has_batches = profile.renewal_factor > 1;
         let max_borrowed = if has_batches { 0 } else { spare };
-        let shared = own_renewals.saturating_add(spare);
-        let fastest_write = Duration::MAX;
-        Self { minimum, maximum, shared, own_renewals, borrowed: 0, max_borrowed, fastest_write }
+        Self {
+            minimum,
+            maximum,
+            yielding: maximum.div_ceil(8),
+            shared: own_renewals.saturating_add(spare),
+            own_renewals,
+            borrowed: 0,
+            max_borrowed,
+            fastest_write: Duration::MAX,
+        }
     }
 
     /// How many slots renewals may use in addition to their own.
@@ -105,17 +114,18 @@ impl Shares {
         has_queued_renewals: bool,
     ) -> bool {
         let has_shared_slot = self.shared_in_use(running) < self.shared;
-        let admits =
-            |running, may_share| running < self.minimum || (running < self.maximum && may_share);
+        let has_slot =
+            |running| running < self.minimum || (running < self.maximum && has_shared_slot);
+        // Queued renewals go first, because a store with one writer serves all classes alike.
+        let must_yield = |running| has_queued_renewals && running >= self.yielding;
         match class {
             Class::Renewal => {
                 let limit = self.own_renewals.saturating_add(self.borrowed);
                 running.renewal < limit && has_shared_slot
             }
-            Class::Holder => admits(running.holder, has_shared_slot),
-            Class::Cleanup => admits(running.cleanup, has_shared_slot),
-            // Queued renewals go first, because a store with one writer serves all classes alike.
-            Class::Acquire => admits(running.acquire, has_shared_slot && !has_queued_renewals),
+            Class::Holder => has_slot(running.holder),
+            Class::Cleanup => has_slot(running.cleanup) && !must_yield(running.cleanup),
+            Class::Acquire => has_slot(running.acquire) && !must_yield(running.acquire),
         }
     }
 

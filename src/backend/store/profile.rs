@@ -74,8 +74,8 @@ impl Profile {
             inserts_first: false,
             locality: Locality::Shared,
             renewal_factor: 1,
-            remedy: "hold fewer locks per client, use a longer TTL, or raise the concurrency in \
-                     the store's Profile",
+            remedy: "hold fewer locks per client, use a longer TTL, or, if you wrote the store, \
+                     raise the concurrency in its Profile",
             changes: None,
             lookups: LookupTimer::default(),
         }

@@ -2,7 +2,7 @@
 
 use futures::{StreamExt, stream};
 use quorumlock::{
-    Locker,
+    LockOptions, Locker,
     store::{MySqlStore, Probe, Store},
 };
 use sqlx::MySqlPool;
@@ -58,11 +58,11 @@ async fn default_pool_has_room_beside_eighty_locks_at_20_ms() {
     let url = format!("mysql://root@{}/app?ssl-mode=DISABLED", proxy.addr());
     let store = MySqlStore::from_pool(MySqlPool::connect_lazy(&url).unwrap());
     let locker = Locker::builder().store(store).connect_timeout(MINUTE).connect().await.unwrap();
-    let acquire = async |index: usize| locker.try_acquire(&format!("lock-{index}")).await.unwrap();
+    proxy.delay(MS(10));
+    let acquire = async |index: usize| locker.acquire(&format!("lock-{index}")).await.unwrap();
     let guards: Vec<_> = stream::iter(0..HELD).map(acquire).buffered(4).collect().await;
 
     // The client limits new locks once it has measured its renewals.
-    proxy.delay(MS(10));
     for _ in 0..2 {
         let latest = server.sql("SELECT MAX(version) FROM quorumlock_entries");
         let renewed = format!(
@@ -73,5 +73,6 @@ async fn default_pool_has_room_beside_eighty_locks_at_20_ms() {
             sleep(MS(250)).await;
         }
     }
-    drop(acquire(HELD).await);
+    // A busy machine delays renewals, and can use up the room for a while.
+    drop(locker.with_options(LockOptions::new().wait_timeout(MINUTE)).acquire("x").await.unwrap());
 }

@@ -38,11 +38,13 @@ use super::{
     profile::{Health, Probe, Profile},
     row::SWEEP_PAUSE,
 };
-use crate::runtime::lookup_timer::LookupTimer;
+use crate::{backend::headroom, runtime::lookup_timer::LookupTimer};
 
 /// How many batches the client's renewals may fill at once.
 const RENEWAL_BATCHES: usize = 4;
 const MAX_POOL_CONCURRENCY: usize = 3;
+const POOL_REMEDY: &str = "from_pool renews few locks at once, so use \
+    MySqlStore::open(&pool.connect_options()) instead, hold fewer locks per client, or use a longer TTL";
 
 /// Locks on MySQL or MariaDB. Requires the `mysql` feature.
 ///
@@ -137,7 +139,7 @@ impl MySqlStore {
     /// Renewals then wait while the pool is exhausted or that runtime is blocked, so a busy
     /// application can lose its locks. Prefer [`open`](Self::open).
     ///
-    /// - At most three renewals run at once, so the client can hold far fewer locks.
+    /// - At most nine renewals run at once, so the client can hold far fewer locks.
     /// - A pool with one connection is used in full.
     /// - With fewer than 8 connections, acquisitions run one at a time, so a blocked row can make
     ///   unrelated ones fail.
@@ -322,9 +324,14 @@ impl Store for MySqlStore {
             Connections::Shared(pool) => ((pool.limit / 2).clamp(1, MAX_POOL_CONCURRENCY), 1),
             Connections::Private(_) => (sql::BATCH_SIZE, RENEWAL_BATCHES),
         };
+        let remedy = match &self.server.connections {
+            Connections::Shared(_) => POOL_REMEDY,
+            Connections::Private(_) => headroom::REMEDY,
+        };
         Profile {
             concurrency,
             renewal_factor,
+            remedy,
             inserts_first: true,
             locality: self.server.connections.locality(),
             lookups: self.lookups.clone(),

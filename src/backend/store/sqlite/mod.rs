@@ -32,7 +32,7 @@ use super::{
     profile::{Health, Locality, Probe, Profile},
     row::{self, Lead, Row, SWEEP_BATCH, SWEEP_PAUSE, signed},
 };
-use crate::runtime::Clock;
+use crate::{backend::headroom, runtime::Clock};
 
 /// Renewals may fill a batch, and each other class of calls a third of one.
 const RENEWAL_FACTOR: usize = 3;
@@ -312,7 +312,13 @@ impl Store for SqliteStore {
         let name = self.database.path.display().to_string();
         let locality = self.database.connections.locality();
         let concurrency = self.database.max_rows() / RENEWAL_FACTOR;
-        Profile { concurrency, renewal_factor: RENEWAL_FACTOR, locality, ..Profile::new(name) }
+        Profile {
+            concurrency,
+            renewal_factor: RENEWAL_FACTOR,
+            locality,
+            remedy: headroom::REMEDY,
+            ..Profile::new(name)
+        }
     }
 
     async fn close(&self) {

@@ -1,6 +1,7 @@
 //! Notifies listeners when a lock is lost, its guard ends or a renewal fails.
 
 use std::{
+    fmt::Display,
     sync::{Arc, OnceLock, Weak},
     thread,
     time::Duration,
@@ -9,7 +10,10 @@ use std::{
 use tokio::{sync::Notify, time::sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::metrics::{Held, Reason};
+use super::{
+    loss_log::{Loss, LossLog, Terms},
+    metrics::{Held, Reason},
+};
 use crate::runtime::{Mutex, MutexGuard, is_in_runtime};
 
 /// How often the clock is polled, because timers do not advance during system suspend.
@@ -81,18 +85,50 @@ struct State {
     lost: Option<Reason>,
     /// Whether the latest renewal failed.
     is_at_risk: bool,
+    /// Why a renewal has failed since the latest confirmed one.
+    failure: Option<Box<str>>,
     /// Whether a closure has received the guard and has not returned.
     is_lent: bool,
-    /// A shutdown makes a leader step down, which is not counted as a loss.
-    is_leader: bool,
+    role: Role,
+    terms: Terms,
     /// `None` until the lock has a guard.
     held: Option<Held>,
+    /// Set from the creation of the guard until its loss is logged.
+    unlogged: Option<Unlogged>,
     listeners: Option<Arc<Listeners>>,
+}
+
+/// The purpose of a lock, as far as it changes the report of a loss.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Role {
+    #[default]
+    Plain,
+    /// A shutdown makes a leader step down, which is not counted as a loss.
+    Leader,
+    ScheduledJob,
+}
+
+#[derive(Debug)]
+struct Unlogged {
+    log: Arc<LossLog>,
+    lock: Box<str>,
 }
 
 impl State {
     fn has_stepped_down(&self) -> bool {
-        self.is_leader && matches!(self.lost, Some(Reason::ShutDown))
+        self.role == Role::Leader && matches!(self.lost, Some(Reason::ShutDown))
+    }
+
+    /// Returns the loss and its log, only once, and only if the lock has had a guard.
+    fn take_report(&mut self) -> Option<(Arc<LossLog>, Loss)> {
+        let reason = self.lost?;
+        let Unlogged { log, lock } = self.unlogged.take()?;
+        let effect = match self.role {
+            Role::Leader => "lost leadership",
+            Role::ScheduledJob if self.is_lent => "job cancelled because its lock was lost",
+            Role::ScheduledJob | Role::Plain => "lock lost",
+        };
+        Some((log, Loss { lock, effect, reason, terms: self.terms, failure: self.failure.take() }))
     }
 }
 
@@ -151,7 +187,7 @@ impl LossSignal {
     }
 
     pub(crate) fn notify(&self, reason: Reason) {
-        let listeners = {
+        let (listeners, report) = {
             let mut state = self.state();
             let reason = *state.lost.get_or_insert(reason);
             match &state.held {
@@ -159,21 +195,36 @@ impl LossSignal {
                 Some(held) => held.lost(reason),
                 None => {}
             }
-            state.listeners.clone()
+            (state.listeners.clone(), state.take_report())
         };
         if let Some(listeners) = listeners {
             listeners.lose();
         }
+
+        // Logged last, because a subscriber can block.
+        if let Some((log, loss)) = report {
+            log.report(&loss);
+        }
     }
 
-    /// Starts counting the lock as held in the metrics.
-    pub(crate) fn granted(&self, name: &str) {
+    /// Records the settings that can explain an expiry.
+    pub(crate) fn set_terms(&self, terms: Terms) {
+        self.state().terms = terms;
+    }
+
+    /// Starts counting the lock as held in the metrics, and reports any loss to `log`.
+    pub(crate) fn granted(&self, name: &str, log: &Arc<LossLog>) {
         let held = Held::new(name);
-        let mut state = self.state();
-        if let Some(reason) = state.lost {
-            held.lost(reason);
+        let unlogged = Unlogged { log: Arc::clone(log), lock: name.into() };
+        let earlier_loss = {
+            let mut state = self.state();
+            state.held = Some(held);
+            state.unlogged = Some(unlogged);
+            state.lost
+        };
+        if let Some(reason) = earlier_loss {
+            self.notify(reason);
         }
-        state.held = Some(held);
     }
 
     /// Cancels the guard's tokens and stops counting the lock as held. This must precede the
@@ -198,8 +249,8 @@ impl LossSignal {
         self.state().is_lent = is_lent;
     }
 
-    pub(crate) fn mark_as_leader(&self) {
-        self.state().is_leader = true;
+    pub(crate) fn set_role(&self, role: Role) {
+        self.state().role = role;
     }
 
     /// Whether a shutdown has ended the term of a leader.
@@ -216,7 +267,15 @@ impl LossSignal {
     }
 
     pub(crate) fn renewed(&self) {
-        self.state().is_at_risk = false;
+        let mut state = self.state();
+        state.is_at_risk = false;
+        state.failure = None;
+    }
+
+    /// Records why a renewal has failed, for the report of a later loss.
+    pub(crate) fn note_failure(&self, failure: &impl Display) {
+        let failure = failure.to_string().into();
+        self.state().failure = Some(failure);
     }
 
     /// Warns the guard's listeners that a renewal failed.

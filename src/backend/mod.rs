@@ -4,6 +4,8 @@ pub(crate) mod capacity;
 pub(crate) mod status;
 pub(crate) mod metrics;
 mod status_sender;
+pub(crate) mod heartbeat;
+pub(crate) mod loss_log;
 pub(crate) mod loss;
 pub(crate) mod local_queue;
 pub(crate) mod slot_turns;

@@ -86,9 +86,9 @@ impl Locker {
         mut term: impl AsyncFnMut(&mut G) -> ControlFlow<T>,
     ) -> Result<T, LeadError> {
         loop {
-            let (mut guard, hold) = self.win_election::<G>(name).boxed().await?;
-            let ended = while_held(&hold.lease, pin!(term(&mut guard))).await;
-            step_down(&hold, guard.into(), ended.is_none()).boxed().await;
+            let (mut guard, lease) = self.win_election::<G>(name).boxed().await?;
+            let ended = while_held(&lease, pin!(term(&mut guard))).await;
+            step_down(&*lease, guard.into()).boxed().await;
             if let Some(ControlFlow::Break(value)) = ended {
                 return Ok(value);
             }

@@ -83,6 +83,10 @@ impl Spawner {
         Self { gate: Some(gate), ..Self::new(runtime) }
     }
 
+    pub(crate) fn has_dedicated_thread(&self) -> bool {
+        self.thread.is_some()
+    }
+
     #[expect(clippy::disallowed_methods, reason = "the one place that starts tasks")]
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
         #[cfg(feature = "sim")]

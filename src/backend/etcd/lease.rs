@@ -145,7 +145,7 @@ impl Lease {
     /// Marks the lock as held, which starts `max_hold` and exempts its renewals from the backoff.
     pub(super) fn hold(&self) {
         self.is_held.store(true, Ordering::Relaxed);
-        self.timer.hold(self.queue().unwrap_or_default());
+        self.timer.hold();
     }
 
     /// Renews the lease, and retries for as long as it is valid.

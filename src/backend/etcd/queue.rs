@@ -493,7 +493,7 @@ impl Claim {
         if was_valid && self.session.renewals.check_open().is_err() {
             return Err(ReleaseError::Unconfirmed { nodes });
         }
-        self.lease.signal_loss(Reason::Gone);
+        self.lease.loss().notify(Reason::Gone);
         Err(ReleaseError::Lost { nodes })
     }
 

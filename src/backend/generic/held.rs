@@ -32,7 +32,7 @@ pub(super) struct HeldLock {
 
 impl HeldLock {
     pub(super) fn grant(session: &Arc<Session>, name: &str, lease: Lease) -> Grant {
-        lease.hold(name);
+        lease.hold();
         let token = FencingToken::new(lease.token);
         let lease = Arc::new(lease);
         let held = Self {

@@ -34,6 +34,7 @@ use tokio::{
 
 pub(crate) use self::load::Demand;
 use self::load::Samples;
+use super::heartbeat::Heartbeat;
 use crate::{
     runtime::{Clock, Moment, Mutex, watch},
     types::{AcquireError, LockParams, NodeFailure},
@@ -76,6 +77,8 @@ pub(crate) struct Headroom {
     measurement: Mutex<Measurement>,
     remedy: &'static str,
     warning: Once,
+    /// Beats with each update.
+    pub(crate) heartbeat: Arc<Heartbeat>,
 }
 
 #[derive(Debug, Default)]
@@ -89,7 +92,8 @@ impl Headroom {
     pub(crate) fn new(clock: Clock, window: usize) -> Self {
         let state = watch::Sender::new(State::Open);
         let measurement = Mutex::default();
-        Self { clock, window, state, measurement, remedy: REMEDY, warning: Once::new() }
+        let heartbeat = Arc::new(Heartbeat::new(clock));
+        Self { clock, window, state, measurement, remedy: REMEDY, warning: Once::new(), heartbeat }
     }
 
     /// Replaces the next step in the warning, for a backend whose limit can be raised.
@@ -106,6 +110,8 @@ impl Headroom {
 
     /// Decides the state. `outstanding` is the number of renewals that are due or in flight.
     pub(crate) fn update(&self, demand: Demand, outstanding: usize) {
+        self.heartbeat.beat();
+
         let was_full = !self.state.borrow().is_open();
         // Locks that are released before their first renewal never fill the window.
         if !was_full && outstanding < self.window {

@@ -55,7 +55,7 @@ pub(crate) fn release(
         Ok(Answer::Done) if was_valid => Ok(()),
         Err(_) if was_valid => Err(ReleaseError::Unconfirmed { nodes: report(outcome) }),
         Ok(_) | Err(_) => {
-            lease.signal_loss(Reason::Gone);
+            lease.loss().notify(Reason::Gone);
             Err(ReleaseError::Lost { nodes: report(outcome) })
         }
     }

@@ -5,13 +5,14 @@
 //! 1. Validity is measured on the client's clock from before the request was sent, so it ends before the server's lease.
 //! 2. A lease that has ended is never revived by a late reply.
 
-use std::{mem, pin::pin, time::Duration};
+use std::{fmt::Display, mem, pin::pin, time::Duration};
 
 use tokio::time::timeout;
 
 use crate::{
     backend::{
         loss::{Expiring, LossSignal},
+        loss_log::Terms,
         metrics::Reason,
     },
     runtime::{Clock, Moment, Mutex, MutexGuard},
@@ -26,8 +27,6 @@ pub(crate) struct LeaseTimer {
     pub(crate) params: LockParams,
     loss: LossSignal,
     state: Mutex<State>,
-    /// Names the held lock until its loss is logged.
-    name: Mutex<Option<Box<str>>>,
 }
 
 struct State {
@@ -70,7 +69,7 @@ impl LeaseTimer {
     pub(crate) fn new(clock: Clock, params: LockParams, sent: Moment) -> Self {
         let until = valid_until(sent, params.ttl, params.drift);
         let state = Mutex::new(State { sent, until, hold_limit: None });
-        Self { clock, params, loss: LossSignal::default(), state, name: Mutex::default() }
+        Self { clock, params, loss: LossSignal::default(), state }
     }
 
     /// When the latest confirmed grant or renewal was sent.
@@ -83,10 +82,11 @@ impl LeaseTimer {
     }
 
     /// Marks the lock as held, which starts `max_hold`.
-    pub(crate) fn hold(&self, lock: &str) {
-        *self.name.lock() = Some(lock.into());
+    pub(crate) fn hold(&self) {
+        let now = self.clock.now();
+        self.loss.set_terms(Terms::new(&self.params, now));
 
-        let hold_limit = self.clock.now().plus(self.params.max_hold.unwrap_or(Duration::MAX));
+        let hold_limit = now.plus(self.params.max_hold.unwrap_or(Duration::MAX));
         let mut state = self.state();
         state.until = state.until.min(hold_limit);
         state.hold_limit = Some(hold_limit);
@@ -98,7 +98,7 @@ impl LeaseTimer {
         let was_valid = self.clock.now() < until;
         let had_ended = until == Moment::default();
         if !was_valid && !had_ended {
-            self.signal_loss(Reason::Expired);
+            self.loss.notify(Reason::Expired);
         }
         was_valid
     }
@@ -106,30 +106,8 @@ impl LeaseTimer {
     /// Ends the validity early and signals the loss.
     pub(crate) fn lose(&self, reason: Reason) {
         if self.end() {
-            self.signal_loss(reason);
+            self.loss.notify(reason);
         }
-    }
-
-    /// Notifies the holder, and logs the first loss of a held lock.
-    pub(crate) fn signal_loss(&self, reason: Reason) {
-        // Taken first, because the notified holder may report the same loss with another reason.
-        let name = self.name.lock().take();
-        self.loss.notify(reason);
-
-        let Some(lock) = name else { return };
-        let hold_limit = self.state().hold_limit;
-        let cause = match reason {
-            Reason::Expired if hold_limit.is_some_and(|limit| limit <= self.clock.now()) => {
-                "max_hold was reached"
-            }
-            Reason::Expired if self.params.renew_every.is_none() => {
-                "its validity ended, and renewal is off"
-            }
-            Reason::Expired => "it was not renewed in time",
-            Reason::Gone => "the server no longer has it",
-            Reason::ShutDown => "the client was shut down",
-        };
-        tracing::debug!(lock = &*lock, cause, "lock lost");
     }
 
     /// Signals the loss if the validity has run out. Returns whether the lease has ended.
@@ -152,7 +130,7 @@ impl LeaseTimer {
 
     /// Applies a renewal, which returns when it was sent, or `None` if the lease is gone.
     /// The lock is at risk while the reply is overdue.
-    pub(crate) async fn await_renewal<E>(
+    pub(crate) async fn await_renewal<E: Display>(
         &self,
         request: impl Future<Output = Result<Option<Moment>, E>>,
     ) {
@@ -172,7 +150,10 @@ impl LeaseTimer {
                 self.loss.renewed();
             }
             Ok(None) => self.lose(Reason::Gone),
-            Err(_) => self.loss.warn(),
+            Err(failure) => {
+                self.loss.note_failure(&failure);
+                self.loss.warn();
+            }
         }
     }
 

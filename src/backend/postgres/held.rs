@@ -33,7 +33,7 @@ pub(super) struct HeldLock {
 
 impl HeldLock {
     pub(super) fn new(session: &Arc<Session>, name: &str, lease: Lease) -> Self {
-        lease.hold(name);
+        lease.hold();
         let lease = Arc::new(lease);
         Self {
             _renewal: session.renewals.register(Arc::clone(&lease)),

@@ -113,7 +113,7 @@ impl Renewable for Lease {
                 Err(transient) => transient.to_string(),
             };
             tracing::debug!(node = %self.pool().name, lock = self.key(), %cause, "renewal failed");
-            Err(())
+            Err(cause)
         };
         self.timer.await_renewal(request).await;
     }

@@ -1,6 +1,7 @@
 //! The guard of a held lock.
 
 mod held_locks;
+mod context;
 pub(crate) mod fenced_guard;
 
 use std::{
@@ -11,11 +12,10 @@ use std::{
     time::Duration,
 };
 
-use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span};
 
-use self::held_locks::HeldLocks;
+pub(crate) use self::context::GuardContext;
 use crate::{
     backend::{
         interface::{Grant, Lease},
@@ -23,55 +23,10 @@ use crate::{
     },
     runtime::{boxed_sync, is_in_runtime},
     types::{
-        Defaults, ExtendError, FencingToken, LockOptions, LockParams, NodeFailure, NodeOutcome,
-        NodeReports, OptionsError, OwnerId, ReleaseError, validity::valid_for,
+        ExtendError, FencingToken, LockOptions, LockParams, NodeFailure, NodeOutcome, NodeReports,
+        OwnerId, ReleaseError, validity::valid_for,
     },
 };
-
-/// The state that a [`Locker`](crate::Locker) shares with its guards.
-pub(crate) struct GuardContext {
-    pub(super) defaults: Defaults,
-    /// The validated `defaults`, which most acquisitions use unchanged.
-    default_params: Option<LockParams>,
-    pub(in crate::client) held: Arc<HeldLocks>,
-    /// The description and name of what the caller requested, if its locks have other names.
-    pub(in crate::client) subject: Option<(&'static str, String)>,
-    /// Set in the context of a single guard, if its lock exceeds the limit on held locks.
-    _reserve: Option<OwnedSemaphorePermit>,
-}
-
-impl GuardContext {
-    pub(super) fn new(
-        defaults: Defaults,
-        held: Arc<HeldLocks>,
-        subject: Option<(&'static str, String)>,
-    ) -> Self {
-        let default_params = defaults.params(LockOptions::new()).ok();
-        Self { defaults, default_params, held, subject, _reserve: None }
-    }
-
-    /// Returns the context for one guard, which keeps `permit` until it is dropped.
-    pub(super) fn holding(&self, permit: OwnedSemaphorePermit) -> Self {
-        let context = Self::new(self.defaults, Arc::clone(&self.held), self.subject.clone());
-        Self { _reserve: Some(permit), ..context }
-    }
-
-    /// Merges `options` with the defaults and validates the result.
-    pub(super) fn params(&self, options: &LockOptions) -> Result<LockParams, OptionsError> {
-        match self.default_params {
-            Some(validated) if *options == LockOptions::new() => Ok(validated),
-            _ => self.defaults.params(*options),
-        }
-    }
-
-    /// Returns the action and the name for the message of an error about `lock`.
-    pub(super) fn describe<'a>(&'a self, action: &str, lock: &'a str) -> (String, &'a str) {
-        match &self.subject {
-            Some((kind, name)) => (format!("{action} {kind}"), name),
-            None => (action.to_owned(), lock),
-        }
-    }
-}
 
 /// The guard types, so that each recipe is written once for all of them.
 pub(crate) trait Guard: Borrow<LockGuard> + Into<LockGuard> + Send + 'static {
@@ -131,7 +86,7 @@ impl Guard for LockGuard {
     const IS_FENCED: bool = false;
 
     fn new(Grant { lease, .. }: Grant, context: Arc<GuardContext>) -> Self {
-        lease.loss().granted(lease.name());
+        lease.loss().granted(lease.name(), &context.losses);
         let span = tracing::debug_span!("hold", lock = lease.name());
         context.held.insert(&lease);
 

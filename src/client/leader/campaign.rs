@@ -236,21 +236,21 @@ impl Campaign {
     /// Wins and holds one term after another, until the campaign is stopped.
     async fn run(&self) -> Result<(), AcquireError> {
         loop {
-            let (guard, hold) = tokio::select! {
+            let (guard, lease) = tokio::select! {
                 biased;
                 () = self.stop.cancelled() => return Ok(()),
                 won = self.locker.win_election::<FencedGuard>(&self.name) => won?,
             };
 
             self.publish(Some(Term { token: guard.token(), lease: guard.lease() }));
-            let is_lost = tokio::select! {
+            tokio::select! {
                 biased;
-                () = guard.lost() => true,
-                () = self.stop.cancelled() => false,
-            };
+                () = guard.lost() => {}
+                () = self.stop.cancelled() => {}
+            }
 
             self.publish(None);
-            step_down(&hold, guard.into(), is_lost).await;
+            step_down(&*lease, guard.into()).await;
         }
     }
 }

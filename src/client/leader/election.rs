@@ -1,13 +1,14 @@
 //! Leader election.
 
-use std::{borrow::Borrow, pin::pin, time::Duration};
+use std::{borrow::Borrow, pin::pin, sync::Arc, time::Duration};
 
 use futures::FutureExt;
 
 use crate::{
+    backend::{interface::Lease, loss::Role},
     client::{
         guard::{Guard, LockGuard, fenced_guard::FencedGuard},
-        locker::{Locker, loss_cause::Hold, run::while_held},
+        locker::{Locker, run::while_held},
     },
     types::{AcquireError, LockOptions, error_debug::debug_as_display},
 };
@@ -91,29 +92,30 @@ impl Locker {
         term: impl AsyncFnOnce(&FencedGuard) -> T + Clone,
     ) -> Result<T, LeadError> {
         loop {
-            let (guard, hold) = self.win_election::<FencedGuard>(name).boxed().await?;
+            let (guard, lease) = self.win_election::<FencedGuard>(name).boxed().await?;
             let term = term.clone();
-            let ended = while_held(&hold.lease, pin!(term(&guard))).await;
-            step_down(&hold, guard.into(), ended.is_none()).boxed().await;
+            let ended = while_held(&lease, pin!(term(&guard))).await;
+            step_down(&*lease, guard.into()).boxed().await;
             if let Some(value) = ended {
                 return Ok(value);
             }
         }
     }
 
+    /// Returns the leader's guard, and its lease, which counts as [lent](LockGuard::lend).
     pub(crate) async fn win_election<G: Guard + Borrow<FencedGuard>>(
         &self,
         name: &str,
-    ) -> Result<(G, Hold), AcquireError> {
+    ) -> Result<(G, Arc<dyn Lease>), AcquireError> {
         self.warn_about_max_hold(name);
         let options = LockOptions::new().wait_timeout(self.context.defaults.election_wait);
         let guard: G = self.with_reserve().acquire_as(name, &options).await?;
 
         let fenced: &FencedGuard = guard.borrow();
         tracing::info!(name, token = %fenced.token(), "became leader");
-        let hold = Hold::new(self, fenced.lease());
-        hold.lease.loss().mark_as_leader();
-        Ok((guard, hold))
+        let lease = fenced.lend();
+        lease.loss().set_role(Role::Leader);
+        Ok((guard, lease))
     }
 
     fn warn_about_max_hold(&self, name: &str) {
@@ -133,19 +135,12 @@ impl Locker {
 }
 
 /// Taking the guard proves that the term's future, which borrows it, has been dropped.
-pub(crate) async fn step_down(hold: &Hold, guard: LockGuard, was_cancelled: bool) {
-    let name = hold.lease.name();
-    // A slow release must not make an earlier expiry look like the end of `max_hold`.
-    let mut cause = was_cancelled.then(|| hold.loss_cause());
-    let is_lost = guard.release().await.is_err_and(|error| error.is_lost());
-    if is_lost && cause.is_none() {
-        cause = Some(hold.loss_cause());
-    }
+pub(crate) async fn step_down(lease: &dyn Lease, guard: LockGuard) {
+    guard.release().await.ok();
 
-    match cause {
-        Some(cause) if !hold.lease.loss().has_stepped_down() => {
-            tracing::warn!(name, cause, "lost leadership");
-        }
-        _ => tracing::info!(name, "resigned leadership"),
+    // The loss signal has logged any other end of the term.
+    let loss = lease.loss();
+    if loss.reason().is_none() || loss.has_stepped_down() {
+        tracing::info!(name = lease.name(), "resigned leadership");
     }
 }

@@ -63,8 +63,7 @@ impl Locker {
     }
 
     fn with_context(&self, defaults: Defaults, subject: Option<(&'static str, String)>) -> Self {
-        let context = GuardContext::new(defaults, Arc::clone(&self.context.held), subject);
-        Self { context: Arc::new(context), ..self.clone() }
+        Self { context: Arc::new(self.context.with(defaults, subject)), ..self.clone() }
     }
 
     /// Names the caller's request in the error of an acquisition of `lock`.

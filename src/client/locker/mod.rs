@@ -3,7 +3,6 @@
 pub(super) mod background;
 pub(super) mod startup;
 pub(super) mod poller;
-pub(crate) mod loss_cause;
 pub(crate) mod run;
 mod acquire;
 mod reserve;
@@ -23,6 +22,7 @@ use super::{guard::GuardContext, slots::queue::Queues};
 use crate::{
     backend::{
         interface::{Backend, PolledLock, States},
+        loss_log::LossLog,
         metrics,
     },
     runtime::{Clock, Environment, RandomSource, is_in_runtime},
@@ -132,6 +132,9 @@ impl Locker {
     ) -> Self {
         metrics::describe();
         let Environment { spawner, clock, random, identity, .. } = environment;
+        let nodes = backend.nodes().into_iter().cloned().collect();
+        let heartbeat = Arc::clone(&backend.headroom().heartbeat);
+        let losses = LossLog::new(clock, nodes, heartbeat, spawner.has_dedicated_thread());
         let background = Arc::new(Background::new(spawner));
 
         let jobs = Poller::new(&backend, &background, clock, POLL_INTERVAL, |backend, names| {
@@ -141,9 +144,6 @@ impl Locker {
             backend.poll_locks(names)
         });
 
-        let held_locks = Arc::default();
-        // A subject replaces a lock's name in errors. Plain locks need none.
-        let subject = None;
         Self {
             // Limits the concurrent attempts of all writers that wait for their readers to finish.
             drains: Arc::new(Semaphore::new(backend.max_fan_out())),
@@ -151,7 +151,7 @@ impl Locker {
             lock_poller: Arc::new(locks),
             backend,
             background,
-            context: Arc::new(GuardContext::new(defaults, held_locks, subject)),
+            context: Arc::new(GuardContext::new(defaults, losses)),
             semaphores: Arc::default(),
             startup: Arc::new(startup),
             max_hold_warning: Arc::new(Once::new()),

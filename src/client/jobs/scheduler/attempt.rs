@@ -14,12 +14,11 @@ use super::{MAX_SLEEP, Run, Scheduler};
 use crate::{
     backend::{
         interface::{Lease, NewRecord, RecordKind},
+        loss::Role,
         metrics,
     },
     client::{
-        guard::fenced_guard::FencedGuard,
-        jobs::completion::Unconfirmed,
-        locker::{loss_cause::Hold, run::while_held},
+        guard::fenced_guard::FencedGuard, jobs::completion::Unconfirmed, locker::run::while_held,
     },
     types::{
         AcquireError, Retention,
@@ -44,9 +43,9 @@ impl Scheduler<'_> {
         job: impl AsyncFnOnce(&FencedGuard, SystemTime) -> Result<(), E>,
     ) -> Result<bool, AcquireError> {
         let Self { locker, name, .. } = *self;
-        let lease = run.guard.lease();
+        let lease = run.guard.lend();
+        lease.loss().set_role(Role::ScheduledJob);
         let began = locker.clock.now();
-        let loss_diagnostics = Hold::new(locker, run.guard.lease());
 
         // Run the job. `ended` is its result, or `None` if the lock was lost first. Meanwhile,
         // repair the job's records on restarted nodes, which only the lock's holder can do.
@@ -63,14 +62,9 @@ impl Scheduler<'_> {
         let took = locker.clock.now().since(began);
 
         let Some(result) = ended else {
-            let cause = loss_diagnostics.loss_cause();
-            tracing::warn!(
-                job = name,
-                at_ms = run.at,
-                attempt = failures.saturating_add(1),
-                cause,
-                "job cancelled because its lock was lost"
-            );
+            // The loss signal logs the warning, with the cause.
+            let attempt = failures.saturating_add(1);
+            tracing::info!(job = name, at_ms = run.at, attempt, "job ended without its lock");
             metrics::job_ran(name, "lost", took);
             return Ok(false);
         };

@@ -5,3 +5,4 @@ mod cancellation;
 mod dropping;
 #[cfg(feature = "metrics")]
 mod losses;
+mod loss_warnings;

@@ -35,6 +35,7 @@ use super::{Quorum, attempt::Granted, ownership, round::Round, tally::Verdict};
 use crate::{
     backend::{
         loss::{Expiring, LossSignal},
+        loss_log::Terms,
         metrics::Reason,
         redis::driver::ReplyTo,
     },
@@ -98,7 +99,9 @@ impl Lease {
         claim.hold_ttl(params.ttl);
         let hold_until = params.max_hold.map_or(Moment::NEVER, |max_hold| started.plus(max_hold));
         let state = State::held(claim, valid_until, hold_until);
-        Self { params, loss: LossSignal::default(), state: Mutex::new(state) }
+        let loss = LossSignal::default();
+        loss.set_terms(Terms::new(&params, started));
+        Self { params, loss, state: Mutex::new(state) }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -204,6 +207,9 @@ impl Lease {
 
     /// Records a node's reply to a renewal that was sent at `started`.
     pub(crate) fn renewal_answered(&self, index: usize, outcome: &Outcome, started: Moment) {
+        if let Err(failure) = outcome {
+            self.loss.note_failure(failure);
+        }
         self.state().note_renewal(index, &outcome.clone().into(), started, *self.params);
     }
 
@@ -251,7 +257,7 @@ impl Lease {
             }
             // Too few nodes have the key. The remaining keys stay until the validity ends (invariant 3).
             Renewed::Lost if now < state.valid_until => {
-                state.lose(Reason::Gone);
+                state.lose();
                 drop(state);
                 self.loss.notify(Reason::Gone);
             }
@@ -289,7 +295,7 @@ impl Lease {
 
     fn lose_and_release(&self, mut state: MutexGuard<'_, State>, reason: Reason) {
         if state.is_held() {
-            state.lose(reason);
+            state.lose();
         }
         let is_lost = state.is_lost();
         drop(state);
@@ -309,7 +315,7 @@ impl Lease {
 
         let expired_unnoticed = state.has_expired() && state.is_held();
         if expired_unnoticed {
-            state.lose(Reason::Expired);
+            state.lose();
         }
         state.release_keys();
         drop(state);

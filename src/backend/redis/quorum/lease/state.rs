@@ -1,10 +1,7 @@
 //! The mutable state of a lease, and the transitions between its [phases](super).
 
 use crate::{
-    backend::{
-        metrics::Reason,
-        redis::quorum::{claim::Claim, round::Round},
-    },
+    backend::redis::quorum::{claim::Claim, round::Round},
     runtime::Moment,
     types::{LockParams, NodeOutcome, validity::valid_until},
 };
@@ -129,17 +126,9 @@ impl State {
     }
 
     /// Enters [`Phase::Lost`]. The caller must signal the loss once it has unlocked the state.
-    pub(super) fn lose(&mut self, reason: Reason) {
+    pub(super) fn lose(&mut self) {
         debug_assert!(self.is_held(), "invariant 2: a lease ends once");
         self.phase = Phase::Lost;
-
-        let cause = match reason {
-            Reason::Expired if self.valid_until >= self.hold_until => "max_hold was reached",
-            Reason::Expired => "its validity ended before a quorum renewed it",
-            Reason::Gone => "too few nodes still have its key",
-            Reason::ShutDown => "the client was shut down",
-        };
-        tracing::debug!(lock = self.claim.key().as_str(), cause, "lock lost");
     }
 
     /// Enters [`Phase::Detaching`].

@@ -60,6 +60,10 @@ impl FailedAttempt {
 impl fmt::Display for FailedAttempt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { quorum, nodes, attempts, waited } = self;
+        if nodes.context.is_nested {
+            return f.write_str("(no request was sent)");
+        }
+
         write!(f, "[{nodes}]")?;
         if *quorum > 1 {
             write!(f, ", {quorum} of {} nodes needed", nodes.as_slice().len())?;
@@ -100,7 +104,7 @@ impl fmt::Display for FailedAttempt {
 #[non_exhaustive]
 pub enum AcquireError {
     /// The lock is held, concurrent callers split the votes, or many tasks of this client are
-    /// already queued for it. A retry may succeed.
+    /// already queued for it. A retry may succeed, unless the caller itself runs under the lock.
     #[error("{context}{cause} {0}", context = .0.nodes.context, cause = .0.contention())]
     Contended(FailedAttempt),
     /// Too few nodes could vote, because they are down, slow or quarantined.
@@ -156,7 +160,8 @@ impl AcquireError {
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {
-            Self::Contended(_) | Self::NoQuorum(_) | Self::ValidityUsedUp { .. } => true,
+            Self::Contended(attempt) => !attempt.nodes.context.is_nested,
+            Self::NoQuorum(_) | Self::ValidityUsedUp { .. } => true,
             Self::Options(_) | Self::ShutDown | Self::RuntimeEnded | Self::NoRuntime => false,
         }
     }

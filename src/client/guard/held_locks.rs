@@ -8,6 +8,7 @@ use std::{
 
 use foldhash::HashMap;
 
+use super::enclosing;
 use crate::{
     backend::interface::Lease,
     runtime::{Mutex, MutexGuard},
@@ -40,9 +41,21 @@ impl HeldLocks {
     }
 
     pub(in crate::client) fn contains(&self, name: &str) -> bool {
+        self.get(name).is_some()
+    }
+
+    /// Returns the lock if the caller is part of the work that runs under it.
+    pub(in crate::client) fn enclosing(&self, name: &str) -> Option<Arc<dyn Lease>> {
+        if enclosing::is_empty() {
+            return None;
+        }
+        self.get(name).filter(|lease| enclosing::contains(lease.loss()))
+    }
+
+    fn get(&self, name: &str) -> Option<Arc<dyn Lease>> {
         let (locks, key) = self.locate(name);
         let lease = locks.get(&key).and_then(Weak::upgrade);
         drop(locks);
-        lease.is_some_and(|lease| lease.name() == name && !lease.remaining().is_zero())
+        lease.filter(|lease| lease.name() == name && !lease.remaining().is_zero())
     }
 }

@@ -1,5 +1,6 @@
 //! The guard of a held lock.
 
+pub(in crate::client) mod enclosing;
 mod held_locks;
 mod context;
 pub(crate) mod fenced_guard;
@@ -19,7 +20,7 @@ pub(crate) use self::context::GuardContext;
 use crate::{
     backend::{
         interface::{Grant, Lease},
-        loss,
+        loss::{self, LossSignal},
     },
     runtime::{boxed_sync, is_in_runtime},
     types::{
@@ -104,6 +105,10 @@ impl Drop for LockGuard {
 }
 
 impl LockGuard {
+    pub(in crate::client) fn loss(&self) -> &LossSignal {
+        self.lease.loss()
+    }
+
     /// Lets a recipe watch the lock while the guard is lent to its closure.
     pub(crate) fn lease(&self) -> Arc<dyn Lease> {
         Arc::clone(&self.lease)

@@ -184,21 +184,22 @@ impl Locker {
         self.acquire_or_explain(name, &params).await
     }
 
-    /// Acquires a lock. Before it reports contention, checks that the holder is not one of this
-    /// client's own failed attempts.
+    /// Acquires a lock. If a wait ends in contention, finds out who holds the lock.
     pub(in crate::client) async fn acquire_or_explain<G: Guard>(
         &self,
         name: &str,
         params: &LockParams,
     ) -> Result<G, AcquireError> {
-        let confirmation = match self.acquire_with_params(name, params).await {
+        self.check_not_nested([name], params).await?;
+
+        let explanation = match self.acquire_with_params(name, params).await {
             Err(error) if error.is_contended() && params.queues() => {
                 // Boxed to keep the futures of acquisitions small.
-                self.confirm_contention(name, error).boxed()
+                self.explain_timeout(name, error, params).boxed()
             }
             result => return result,
         };
-        Err(confirmation.await)
+        Err(explanation.await)
     }
 
     pub(super) async fn acquire_with_params<G: Guard>(

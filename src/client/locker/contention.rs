@@ -5,19 +5,21 @@
 
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::Locker;
 use crate::{
     client::guard::Guard,
     runtime::{Backoff, Moment},
-    types::{AcquireError, Answer, LockParams, NodeFailure, NodeOutcome, OwnerId},
+    types::{AcquireError, Answer, Holder, LockParams, NodeFailure, NodeOutcome, OwnerId},
 };
 
 /// The number of retries for a lock that is contended but has no visible holder.
 pub(in crate::client) const TIE_BREAKS: u32 = 3;
 /// The backoff while an own attempt holds the lock.
 const RECHECK: Backoff = Backoff { first: Duration::from_millis(50), cap: Duration::from_secs(2) };
+/// The most characters of a holder's identity that an error shows.
+const MAX_IDENTITY: usize = 128;
 const OWN_ATTEMPT: &str =
     "an earlier attempt of this client may still hold the lock, because a request failed";
 
@@ -43,6 +45,15 @@ enum Blocker {
 /// Every backend stores the owner ID as part of a longer text.
 fn is_own(stored: &str, own: &[OwnerId]) -> bool {
     own.iter().any(|owner| stored.contains(owner.text().as_str()))
+}
+
+/// Describes the holder for an error, if it has an identity. Other programs can store any text as that.
+fn describe(holder: &Holder) -> Option<String> {
+    if holder.is_detached() {
+        return Some("detached, and held until its ticket is resumed or expires".to_owned());
+    }
+    let identity: String = holder.identity().chars().take(MAX_IDENTITY).collect();
+    (!identity.is_empty()).then(|| format!("held by {}", identity.escape_debug()))
 }
 
 impl Locker {
@@ -94,22 +105,42 @@ impl Locker {
         }
     }
 
-    /// Corrects the error of a waiter that has timed out behind the client's own failed attempt.
-    pub(super) async fn confirm_contention(
+    /// Names the holder in the error of a waiter that has timed out. Corrects the error if that is
+    /// the client's own failed attempt.
+    pub(in crate::client) async fn explain_timeout(
         &self,
         name: &str,
         refusal: AcquireError,
+        params: &LockParams,
     ) -> AcquireError {
         let own = self.backend.abandoned_owners(name);
-        if !own.is_empty() && self.blocker(name, &own).await == Blocker::OwnAttempt {
-            return as_outage(refusal);
+        let holder = if own.is_empty() {
+            // The name is only a detail, so a slow server must not delay the error for long.
+            let read = timeout(params.node_timeout, self.backend.holder(name)).await;
+            read.ok().and_then(Result::ok).flatten()
+        } else {
+            let holder = self.backend.holder(name).await.ok().flatten();
+            if self.blocker_of(name, holder.as_ref(), &own).await == Blocker::OwnAttempt {
+                return as_outage(refusal);
+            }
+            holder
+        };
+
+        match holder.as_ref().and_then(describe) {
+            Some(cause) if !self.context.held.contains(name) => refusal.held_because(|| cause),
+            Some(_) | None => refusal,
         }
-        refusal
     }
 
     /// Reads the lock after a refusal. `own` lists the client's abandoned attempts.
     async fn blocker(&self, name: &str, own: &[OwnerId]) -> Blocker {
-        if let Ok(Some(holder)) = self.backend.holder(name).await {
+        let holder = self.backend.holder(name).await.ok().flatten();
+        self.blocker_of(name, holder.as_ref(), own).await
+    }
+
+    /// `holder` is `None` if the lock has none, or if the read has failed.
+    async fn blocker_of(&self, name: &str, holder: Option<&Holder>, own: &[OwnerId]) -> Blocker {
+        if let Some(holder) = holder {
             // Another task's attempt may have failed at first, and then succeeded with the same owner ID.
             let is_abandoned = is_own(&holder.owner, own) && !self.context.held.contains(name);
             return if is_abandoned { Blocker::OwnAttempt } else { Blocker::OtherOwner };

@@ -5,6 +5,7 @@ pub(super) mod startup;
 pub(super) mod poller;
 pub(crate) mod run;
 mod acquire;
+mod nesting;
 mod reserve;
 pub(super) mod contention;
 mod tickets;

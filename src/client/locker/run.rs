@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     backend::loss::{Expiring, lost},
-    client::guard::{LockGuard, fenced_guard::FencedGuard},
+    client::guard::{LockGuard, enclosing::Scope, fenced_guard::FencedGuard},
     types::{AcquireError, error_debug::debug_as_display},
 };
 
@@ -69,14 +69,18 @@ pub(crate) fn while_held<T>(
     body: Pin<&mut impl Future<Output = T>>,
 ) -> impl Future<Output = Option<T>> {
     Box::pin(async move {
-        let value = until_lost(|| lease.remaining().is_zero(), lost(&**lease), body).await?;
+        let enter = || Scope::enter([lease.loss()]);
+        let value = until_lost(enter, || lease.remaining().is_zero(), lost(&**lease), body).await?;
         lease.loss().set_lent(false);
         Some(value)
     })
 }
 
 /// Polls `body` while one or more locks are held. Returns `None` if a lock is lost first.
+///
+/// `enter` records those locks for each poll.
 pub(in crate::client) async fn until_lost<T>(
+    enter: impl Fn() -> Scope,
     is_lost: impl Fn() -> bool,
     lost: impl Future<Output = ()>,
     mut body: Pin<&mut impl Future<Output = T>>,
@@ -87,6 +91,7 @@ pub(in crate::client) async fn until_lost<T>(
         if is_lost() {
             return Poll::Ready(None);
         }
+        let _scope = enter();
         body.as_mut().poll(cx).map(Some)
     });
     tokio::select! {
@@ -124,7 +129,9 @@ impl LockGuard {
     /// ```
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, RunError> {
         let lease = self.lease();
-        let output = Box::pin(until_lost(|| self.is_lost(), lost(&*lease), pin!(work))).await;
+        let enter = || Scope::enter([lease.loss()]);
+        let output =
+            Box::pin(until_lost(enter, || self.is_lost(), lost(&*lease), pin!(work))).await;
         match output {
             // The last poll may have blocked beyond the validity.
             Some(output) if !self.is_lost() => Ok(output),

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     client::{
-        guard::{Guard, LockGuard, fenced_guard::FencedGuard},
+        guard::{Guard, LockGuard, enclosing::Scope, fenced_guard::FencedGuard},
         locker::{
             Locker,
             run::{RunError, until_lost},
@@ -82,7 +82,8 @@ impl<G: Borrow<LockGuard> + Into<LockGuard>> AllGuard<G> {
     ///
     /// Dropping the future cancels `work`. The locks stay held.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, RunError> {
-        let output = Box::pin(until_lost(|| self.is_lost(), self.lost(), pin!(work))).await;
+        let enter = || Scope::enter(self.guards.iter().map(|guard| guard.borrow().loss()));
+        let output = Box::pin(until_lost(enter, || self.is_lost(), self.lost(), pin!(work))).await;
         match output {
             Some(output) if !self.is_lost() => Ok(output),
             _ => Err(RunError::Lost),
@@ -240,16 +241,20 @@ impl Locker {
         names: &[String],
         wait: Option<Duration>,
     ) -> Result<AllGuard<G>, AcquireError> {
+        let defaults = self.default_params()?;
+        let wait = wait.unwrap_or(defaults.wait);
+        // Checked first, so that the call does not wait for the earlier locks in vain.
+        self.check_not_nested(names, &LockParams { wait, ..defaults }).await?;
+
         let began = Instant::now();
         let mut held = Vec::<G>::new();
         // The next lock to acquire is the first one that is not in `held`.
         while let Some(name) = names.get(held.len()) {
-            let params = self.default_params()?;
-            let left = wait.unwrap_or(params.wait).saturating_sub(began.elapsed());
+            let left = wait.saturating_sub(began.elapsed());
 
             // Only the first lock waits while the client has too many to renew. Partial sets could
             // otherwise use up that limit, and wait for each other.
-            let params = LockParams { wait: left, ignores_load: !held.is_empty(), ..params };
+            let params = LockParams { wait: left, ignores_load: !held.is_empty(), ..defaults };
             let next = self.acquire_or_explain::<G>(name, &params).await;
             held.push(next.map_err(|error| error.waited(began.elapsed()))?);
 

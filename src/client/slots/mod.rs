@@ -38,7 +38,7 @@ impl Slots {
         Ok(Self { name: name.to_owned(), count, params })
     }
 
-    pub(super) fn lock_name(&self, slot: usize) -> String {
+    pub(in crate::client) fn lock_name(&self, slot: usize) -> String {
         format!("{}#{slot}", self.name)
     }
 

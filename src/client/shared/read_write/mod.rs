@@ -162,7 +162,13 @@ impl Locker {
     pub async fn write(&self, name: &str) -> Result<FencedGuard, AcquireError> {
         let slots = &self.read_slots(name)?;
         let drain = |wait: Duration| self.drain(slots, wait).map_ok(|()| Keep::Gate);
-        self.acquiring("the write lock", name).behind_gate(name, None, drain).boxed().await
+        let params = self.default_params()?;
+        let locker = self.acquiring("the write lock", name);
+
+        // A reader that waited to write would hold the gate, and block all other readers.
+        let slot_names: Vec<_> = slots.all().map(|slot| slots.lock_name(slot)).collect();
+        locker.check_not_nested(slot_names, &params).boxed().await?;
+        locker.behind_gate(name, None, drain).boxed().await
     }
 
     fn read_slots(&self, name: &str) -> Result<Slots, OptionsError> {
@@ -190,11 +196,18 @@ impl Locker {
         let timeout = WaitTimeout::start(self.clock, defaults.wait);
         let explain = |error: AcquireError| self.explain(error.waited(timeout.elapsed()), name);
         let gate_name = format!("{name}#write");
+        self.check_not_nested([&gate_name], &defaults).await?;
 
         loop {
             let mut params = first_attempt_params.take().unwrap_or(defaults);
             params.wait = timeout.left();
-            let gate: G = self.wait_for_gate(&gate_name, params).await.map_err(explain)?;
+            let gate: G = match self.wait_for_gate(&gate_name, params).await {
+                Ok(gate) => gate,
+                Err(error) if error.is_contended() && params.queues() => {
+                    return Err(explain(self.explain_timeout(&gate_name, error, &params).await));
+                }
+                Err(error) => return Err(explain(error)),
+            };
 
             // `run` fails if the gate is lost before `step` has finished.
             let under_gate = gate.borrow().run(Box::pin(step(timeout.left()))).await;

@@ -3,6 +3,7 @@
 pub(in crate::client) mod enclosing;
 mod held_locks;
 mod context;
+pub(in crate::client) mod spans;
 pub(crate) mod fenced_guard;
 
 use std::{
@@ -88,7 +89,7 @@ impl Guard for LockGuard {
 
     fn new(Grant { lease, .. }: Grant, context: Arc<GuardContext>) -> Self {
         lease.loss().granted(lease.name(), &context.losses);
-        let span = tracing::debug_span!("hold", lock = lease.name());
+        let span = spans::hold(lease.name());
         context.held.insert(&lease);
 
         let span = if span.is_disabled() { None } else { Some(Box::new(span)) };
@@ -101,6 +102,10 @@ impl Drop for LockGuard {
         self.lease.loss().end_guard();
         self.lease.release_in_background();
         self.context.held.remove(&self.lease);
+
+        if let Some(span) = &self.span {
+            spans::end_hold(span, self.token, self.lease.loss().reason());
+        }
     }
 }
 

@@ -12,7 +12,9 @@ use crate::{
         metrics::Waiting,
         status::{NodeEvents, NodeStatus, StatusReceiver},
     },
-    client::guard::{Guard, GuardContext, LockGuard, fenced_guard::FencedGuard},
+    client::guard::{
+        Guard, GuardContext, LockGuard, fenced_guard::FencedGuard, spans::AcquireSpan,
+    },
     runtime::boxed_sync,
     types::{
         AcquireError, Defaults, Drained, LockOptions, LockParams, OptionsError, RawKeyError,
@@ -221,7 +223,7 @@ impl Locker {
         name: &str,
         acquire: Pending<'_, Grant>,
     ) -> Result<G, AcquireError> {
-        let grant = self.granted(name, acquire).await?;
+        let grant = self.granted(name, G::IS_FENCED, acquire).await?;
         Ok(G::new(grant, Arc::clone(&self.context)))
     }
 
@@ -229,16 +231,18 @@ impl Locker {
     pub(super) async fn granted(
         &self,
         name: &str,
+        is_fenced: bool,
         acquire: Pending<'_, Grant>,
     ) -> Result<Grant, AcquireError> {
         check_runtime()?;
 
         let waiting = Waiting::new(name);
-        let span = tracing::debug_span!("acquire", lock = name);
+        let span = AcquireSpan::new(name);
         let acquire = self.startup.before(&*self.backend, acquire);
-        let grant = self.background.until_closing(acquire).instrument(span).await;
+        let grant = self.background.until_closing(acquire).instrument(span.span.clone()).await;
         let grant = grant.unwrap_or(Err(AcquireError::ShutDown));
         waiting.ended(&grant);
+        span.end(grant.as_ref().map(|grant| is_fenced.then_some(grant.token)));
 
         grant.map_err(|mut error: AcquireError| {
             if let AcquireError::Contended(attempt) = &mut error {

@@ -26,7 +26,7 @@ impl Locker {
     ) -> Result<G, AcquireError> {
         let mut permit = None;
         let acquire = self.wait_or_poll(name, params, G::IS_FENCED, &mut permit);
-        let grant = self.granted(name, Box::pin(acquire)).await?;
+        let grant = self.granted(name, G::IS_FENCED, Box::pin(acquire)).await?;
 
         let context = match permit {
             Some(permit) => Arc::new(self.context.holding(permit)),

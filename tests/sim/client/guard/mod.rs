@@ -6,3 +6,4 @@ mod dropping;
 #[cfg(feature = "metrics")]
 mod losses;
 mod loss_warnings;
+mod spans;

@@ -1,0 +1,70 @@
+//! The `acquire` and `hold` spans, which record their outcome for tracing backends.
+
+use tracing::{Span, field::Empty};
+
+use crate::{
+    backend::metrics::Reason,
+    types::{AcquireError, FencingToken},
+};
+
+/// The field from which `tracing-opentelemetry` takes a span's status.
+const STATUS: &str = "otel.status_code";
+
+/// Records the outcome `cancelled` if it is dropped before it has ended.
+pub(in crate::client) struct AcquireSpan {
+    pub(in crate::client) span: Span,
+    outcome: &'static str,
+}
+
+impl AcquireSpan {
+    pub(in crate::client) fn new(lock: &str) -> Self {
+        let span = tracing::debug_span!(
+            "acquire",
+            lock,
+            outcome = Empty,
+            token = Empty,
+            otel.status_code = Empty
+        );
+        Self { span, outcome: "cancelled" }
+    }
+
+    /// The outcomes are those of the acquisition metric. An unfenced lock has no token.
+    pub(in crate::client) fn end(mut self, result: Result<Option<FencingToken>, &AcquireError>) {
+        self.outcome = match result {
+            Ok(_) => "granted",
+            Err(AcquireError::Contended(_)) => "held",
+            Err(AcquireError::NoQuorum(_)) => "no_quorum",
+            Err(_) => "failed",
+        };
+        record_token(&self.span, result.unwrap_or_default());
+        self.span.record(STATUS, if result.is_ok() { "OK" } else { "ERROR" });
+    }
+}
+
+impl Drop for AcquireSpan {
+    fn drop(&mut self) {
+        self.span.record("outcome", self.outcome);
+    }
+}
+
+/// Returns the span that covers a guard's lifetime.
+pub(super) fn hold(lock: &str) -> Span {
+    tracing::debug_span!("hold", lock, outcome = Empty, token = Empty, otel.status_code = Empty)
+}
+
+pub(super) fn end_hold(span: &Span, token: Option<FencingToken>, loss: Option<Reason>) {
+    let (outcome, status) = match loss {
+        None => ("released", "OK"),
+        Some(Reason::ShutDown) => ("shutdown", "OK"),
+        Some(Reason::Expired | Reason::Gone) => ("lost", "ERROR"),
+    };
+    record_token(span, token);
+    span.record("outcome", outcome);
+    span.record(STATUS, status);
+}
+
+fn record_token(span: &Span, token: Option<FencingToken>) {
+    if let Some(token) = token {
+        span.record("token", token.get());
+    }
+}

@@ -9,6 +9,7 @@ use std::{
 use futures::future::join_all;
 use quorumlock::Locker;
 use rustix::process::{Pid, Signal, kill_process};
+use sqlx::{Connection, Executor, MySqlConnection};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     process::Command,
@@ -239,4 +240,26 @@ async fn signal_ends_the_wait_for_a_release_on_a_busy_file() {
     };
     // Without the signal, the release would be retried for 30 s.
     timeout(MS(25_000), ended).await.unwrap();
+}
+
+#[tokio::test]
+async fn mysql_command_that_locks_the_tables_is_told_why_it_is_terminated() {
+    let server = MySql::start();
+    let mut dump = MySqlConnection::connect(&server.url()).await.unwrap();
+    let args = ["run", "backup", "sh", "-c", "echo started; exec sleep 60"];
+    let mut run = command(&server.url(), &args);
+    let mut run = run.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(run.stdout.take().unwrap()).lines();
+    lines.next_line().await.unwrap();
+
+    // Like those of a dump, the table locks end with the command.
+    dump.execute("LOCK TABLES quorumlock_entries READ, quorumlock_state READ").await.unwrap();
+    assert_eq!(lines.next_line().await.unwrap(), None);
+    dump.close().await.unwrap();
+
+    let output = run.wait_with_output().await.unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(70), "{stderr}");
+    assert!(stderr.contains(r#""backup" could not be renewed"#), "{stderr}");
+    assert!(stderr.contains("locked"), "{stderr}");
 }

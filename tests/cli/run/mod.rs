@@ -2,5 +2,6 @@
 
 mod cron;
 mod long_lived;
+mod losses;
 mod outages;
 mod young_server;

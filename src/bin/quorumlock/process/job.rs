@@ -2,7 +2,7 @@
 
 use std::{process::Command, time::Duration};
 
-use quorumlock::{FencingToken, LockGuard};
+use quorumlock::{FencingToken, LockGuard, Locker};
 use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 
@@ -11,18 +11,24 @@ use super::{
     drain::Drain,
     protocol::{Report, Request},
     signals::{Received, Signals, TERMINATION_SIGNALS},
+    trouble::Trouble,
     watcher_handle::Watched,
 };
 use crate::{args::Task, clock, duration::part, exit::End, output::failure::note};
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(crate) struct Job {
     watched: Watched,
+    locker: Locker,
+    name: String,
+    trouble: Trouble,
     ttl: Duration,
     /// The validity deadline last sent to the watcher.
     until: Duration,
     has_started: bool,
     is_lost: bool,
+    was_watcher_killed: bool,
     /// Whether a signal must end this process even if the command outlives it and then loses the lock.
     is_stopping: bool,
     drain: Option<Drain>,
@@ -34,6 +40,7 @@ impl Job {
     /// `scheduled_at` is the time of a cron occurrence, in Unix seconds.
     pub(crate) fn start(
         task: &Task,
+        locker: &Locker,
         lock: &LockGuard,
         token: Option<FencingToken>,
         scheduled_at: Option<u64>,
@@ -63,10 +70,14 @@ impl Job {
 
         Ok(Self {
             watched,
+            locker: locker.clone(),
+            name: task.name.clone(),
+            trouble: Trouble::default(),
             ttl,
             until,
             has_started: false,
             is_lost: false,
+            was_watcher_killed: false,
             is_stopping: false,
             drain: None,
             end: None,
@@ -81,6 +92,17 @@ impl Job {
     /// Whether a drain has ended. If that terminated the command, its outcome is [`End::Lost`].
     pub(crate) fn is_drain_over(&self) -> bool {
         self.drain == Some(Drain::Over)
+    }
+
+    /// Returns the message for the outcome [`End::Lost`].
+    pub(crate) fn explain_loss(&self) -> String {
+        if self.was_watcher_killed {
+            return format!(
+                "terminated the command, which could outlive the lock {:?} without its watcher",
+                self.name
+            );
+        }
+        format!("terminated the command because the lock {:?} {}", self.name, self.trouble.cause())
     }
 
     /// Waits until all of the command's processes have exited. Terminates them if `lock` is `None`.
@@ -117,6 +139,7 @@ impl Job {
                 },
                 () = lost(lock), if !self.is_lost => {
                     self.is_lost = true;
+                    self.trouble.lost(self.is_termination_due());
                     self.watched.send(Request::Lost);
                 }
                 received = signals.receive() => self.handle(received),
@@ -137,6 +160,7 @@ impl Job {
             Some(signal) if !self.has_started => End::by(signal),
             _ => {
                 note("the command's watcher process was killed");
+                self.was_watcher_killed = true;
                 End::Lost
             }
         };
@@ -178,6 +202,11 @@ impl Job {
         signal == Signal::TERM || self.drain.is_some() || is_terminating
     }
 
+    /// Whether the watcher terminates the command for lack of a renewal.
+    fn is_termination_due(&self) -> bool {
+        clock::now() >= Limits::new(self.ttl, self.until).term_at()
+    }
+
     /// Terminates the command as if its lock were lost, so that its exit status is disregarded.
     fn poll_drain(&mut self) {
         if self.drain.is_some_and(|drain| drain.has_expired(clock::now())) {
@@ -186,11 +215,14 @@ impl Job {
         }
     }
 
-    /// Forwards renewals to the watcher.
+    /// Forwards renewals to the watcher, and records what may prevent the next one.
     fn poll_lock(&mut self, lock: Option<&LockGuard>) {
+        self.trouble.observe(&self.locker);
+
         let Some(lock) = lock.filter(|lock| !lock.is_lost()) else { return };
         let until = end_of(lock);
         if until > self.until.saturating_add(part(self.ttl, 20)) {
+            self.trouble.renewed(self.is_termination_due());
             self.until = until;
             self.watched.send(Request::Renewed { until });
         }

@@ -9,6 +9,7 @@ mod scope;
 mod watcher;
 mod watcher_handle;
 mod drain;
+mod trouble;
 mod job;
 mod program;
 

@@ -9,7 +9,7 @@ use futures::FutureExt;
 use quorumlock::{AcquireError, FencedGuard, Locker, Schedule};
 use tokio::sync::{Mutex, Notify};
 
-use super::{messages::terminated, mode::Mode, outages, session::Session};
+use super::{mode::Mode, outages, session::Session};
 use crate::{
     args::{Cron, Task},
     exit::End,
@@ -35,7 +35,13 @@ pub(crate) async fn cron(fleet: &Fleet, cron: Cron) -> Result<End, Failure> {
     let wait = Wait::up_to(Duration::MAX);
     let mut session = Session::open(fleet, &task, 0, wait)?;
     let state = Mutex::new(State { signals: &mut session.signals, job: None });
-    let runner = Runner { task: &task, drain: cron.drain, state, due: Notify::new() };
+    let runner = Runner {
+        task: &task,
+        locker: &session.locker,
+        drain: cron.drain,
+        state,
+        due: Notify::new(),
+    };
     let stop = tokio::select! {
         biased;
         stop = runner.run_scheduler(fleet, &session.locker, schedule, wait) => stop,
@@ -64,6 +70,7 @@ pub(super) fn schedule(cron: &Cron) -> Result<Schedule, Failure> {
 
 struct Runner<'a> {
     task: &'a Task,
+    locker: &'a Locker,
     drain: Option<Duration>,
     /// Held by `run` and `between_runs` in turn.
     state: Mutex<State<'a>>,
@@ -113,24 +120,24 @@ impl Runner<'_> {
         let at = at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
         // The job is stored in the shared state, because a lost lock cancels this future while the
         // command is still running.
-        let end = match Job::start(self.task, lock, Some(lock.token()), Some(at)) {
+        let end = match Job::start(self.task, self.locker, lock, Some(lock.token()), Some(at)) {
             Ok(job) => slot.insert(job.with_drain(self.drain)).ended(Some(lock), signals).await,
             Err(end) => end,
         };
-        let is_drain_over = slot.take().is_some_and(|job| job.is_drain_over());
+        let job = slot.take();
 
         if end == End::Exited(0) {
             return Ok(());
         }
-        Err(self.failure_cause(end, is_drain_over))
+        Err(Self::failure_cause(end, job.as_ref()))
     }
 
-    fn failure_cause(&self, end: End, is_drain_over: bool) -> String {
+    fn failure_cause(end: End, job: Option<&Job>) -> String {
         match end {
-            End::Lost if is_drain_over => {
+            End::Lost if job.is_some_and(Job::is_drain_over) => {
                 "terminated the command because it did not finish while draining".to_owned()
             }
-            End::Lost => terminated(&self.task.name),
+            End::Lost => job.map(Job::explain_loss).unwrap_or_default(),
             End::MaxHold => {
                 "terminated the command because it ran for longer than --max-hold".to_owned()
             }

@@ -29,10 +29,6 @@ pub(super) fn warn_of_long_ttl(fleet: &Fleet, ttl: Duration) {
     }
 }
 
-pub(super) fn terminated(name: &str) -> String {
-    format!("terminated the command because the lock {name:?} was lost or about to expire")
-}
-
 /// Explains why a contended lock was not acquired.
 pub(super) async fn refusal(locker: &Locker, name: &str, mode: Mode) -> String {
     let cause = match mode {

@@ -9,7 +9,7 @@ use tokio::{
 };
 
 use super::{
-    messages::{announce_wait, report_skip, terminated},
+    messages::{announce_wait, report_skip},
     mode::Mode,
     session::Session,
     wait::{Wait, denied, is_denied, no_quorum, node_states, wait_for_late_release},
@@ -95,8 +95,13 @@ impl Session<'_> {
             if let Some(job) = &mut started_job {
                 // Without a lock, `ended` terminates the command and waits for it to exit.
                 job.ended(None, &mut self.signals).await;
+                note(&job.explain_loss());
+            } else {
+                let name = &self.task.name;
+                note(&format!(
+                    "the lock {name:?} was lost before the command started; run it again"
+                ));
             }
-            note(&terminated(&self.task.name));
         }
         // On a busy SQLite file, the release may still be pending.
         wait_for_late_release(&self.locker, &mut self.signals).await;
@@ -133,7 +138,7 @@ impl Session<'_> {
             let mut signals = shared_signals.lock().await;
             let token = None;
             let scheduled_at = None;
-            let job = started_job.insert(Job::start(task, lock, token, scheduled_at)?);
+            let job = started_job.insert(Job::start(task, locker, lock, token, scheduled_at)?);
             let end = job.ended(Some(lock), &mut signals).await;
             if end == End::Exited(0) { Ok(()) } else { Err(end) }
         };

@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use tokio::time::timeout;
 
 use super::{
-    messages::{refusal, report_waiting, terminated, warn_of_long_ttl},
+    messages::{refusal, report_waiting, warn_of_long_ttl},
     mode::{Mode, acquire},
     wait::{Wait, denied, no_quorum, wait_for_late_release},
 };
@@ -93,14 +93,15 @@ impl<'a> Session<'a> {
         };
 
         let scheduled_at = None;
-        let end = match Job::start(task, &lock, token, scheduled_at) {
-            Ok(mut job) => job.ended(Some(&lock), signals).await,
-            Err(end) => end,
+        let mut job = Job::start(task, locker, &lock, token, scheduled_at);
+        let end = match &mut job {
+            Ok(job) => job.ended(Some(&lock), signals).await,
+            Err(end) => *end,
         };
 
         let released = lock.release().await;
-        if end == End::Lost {
-            note(&terminated(&task.name));
+        if let (Ok(job), End::Lost) = (&job, end) {
+            note(&job.explain_loss());
             return Ok(End::Lost);
         }
         let Err(error) = released else { return Ok(end) };

@@ -104,7 +104,10 @@ async fn dispatch(Arguments { servers, action }: Arguments) -> Result<End, Failu
     }
 
     match action {
-        Action::Run(run) => run::run(&Fleet::find(servers)?, &run).await,
+        Action::Run(run) => {
+            let run = run.without_flock_options().map_err(|why| Failure::new(End::Usage, why))?;
+            run::run(&Fleet::find(servers)?, &run).await
+        }
         Action::Lead(task) => run::lead(&Fleet::find(servers)?, &task).await,
         Action::Cron(cron) => match cron.next {
             Some(count) => preview::print(&cron, count),

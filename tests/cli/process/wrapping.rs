@@ -146,3 +146,19 @@ fn linux_signals_are_forwarded() {
         assert_eq!((held.status(), fleet[0].exists("quorumlock:lock:job")), (7, false));
     }
 }
+
+#[test]
+fn options_of_flock_work_or_are_explained() {
+    let fleet = Fleet::start(1);
+    let script = r#"
+        export SHELL=/bin/sh
+        "$Q" run -x -n x -c 'echo $QUORUMLOCK_NAME | tr x y'
+        "$Q" run --timeout 20 -c '"$Q" run --nonblock -E 9 x true; echo $?' x
+        "$Q" run x -c true true; echo $?
+        "$Q" run x; echo $?
+        "$Q" run -s x echo ran; echo $?
+        "$Q" run --read x echo read"#;
+    let output = bash(&fleet, script);
+    assert_eq!(text(&output.stdout), "y\n9\n64\n64\n64\nread\n", "{output:?}");
+    assert!(text(&output.stderr).contains("pass --read here"), "{output:?}");
+}

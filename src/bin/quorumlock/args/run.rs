@@ -1,6 +1,6 @@
 //! The arguments of the subcommands that run a command.
 
-use std::{ffi::OsString, time::Duration};
+use std::{env, ffi::OsString, time::Duration};
 
 use clap::Args;
 
@@ -22,6 +22,8 @@ use crate::duration;
 /// The token is greater than that of every earlier holder.
 #[derive(Args, Debug)]
 #[command(after_long_help = format!("{STATUSES}\n\n{PROCESSES}"), after_help = STATUSES)]
+#[command(mut_arg("command", |arg| arg.required(false).required_unless_present("script")))]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are separate options")]
 pub(crate) struct Run {
     /// Do not wait if another process holds the lock
     ///
@@ -31,7 +33,7 @@ pub(crate) struct Run {
     /// On SQLite, a run also waits for up to 30 s while other processes keep committing to the
     /// file, and as long again to release its lock. The first run on empty Redis servers that have
     /// just started waits for up to 11 s, and fails if -w is shorter.
-    #[arg(short = 'n', long, conflicts_with = "wait")]
+    #[arg(short = 'n', long, aliases = ["nb", "nonblock"], conflicts_with = "wait")]
     pub(crate) no_wait: bool,
     /// Maximum time to wait for the lock, such as 30s or 5m [default: no limit]
     ///
@@ -41,7 +43,7 @@ pub(crate) struct Run {
     /// A connection attempt always gets 2 s, or connect_timeout if that is shorter. With slow DNS or
     /// servers that have just started, a limit below 6 s is exceeded by 1 s more. A handshake
     /// or attempt in progress may finish up to a few seconds after the limit.
-    #[arg(short = 'w', long, value_name = "TIME", value_parser = duration::parse)]
+    #[arg(short = 'w', long, alias = "timeout", value_name = "TIME", value_parser = duration::parse)]
     pub(crate) wait: Option<Duration>,
     /// Exit status if the lock is already held; 0 also suppresses the message
     #[arg(short = 'E', long, value_name = "STATUS", default_value_t = 75)]
@@ -73,8 +75,34 @@ pub(crate) struct Run {
     /// Hold a read/write lock exclusively; this does not exclude a plain run of NAME
     #[arg(long, group = "mode")]
     pub(crate) write: bool,
+    /// Run SCRIPT with $SHELL, or /bin/sh, instead of a command, as flock -c does
+    #[arg(short = 'c', long = "command", value_name = "SCRIPT", conflicts_with = "command")]
+    script: Option<OsString>,
+    /// Take the plain, exclusive lock; this is the default, and is accepted for flock's sake
+    #[arg(short = 'x', short_alias = 'e', long, conflicts_with_all = ["permits", "read", "write"])]
+    exclusive: bool,
+    /// Refused, because flock's shared lock has no equivalent that a plain run would respect
+    #[arg(short, long, hide = true)]
+    shared: bool,
     #[command(flatten)]
     pub(crate) task: Task,
+}
+
+const SHARED: &str = "-s is not supported, because a shared run would not exclude a plain run of the \
+    same name; pass --read here, and --write to every run that must be exclusive";
+
+impl Run {
+    /// Translates the options that come from flock.
+    pub(crate) fn without_flock_options(mut self) -> Result<Self, &'static str> {
+        if self.shared {
+            return Err(SHARED);
+        }
+        if let Some(script) = self.script.take() {
+            let shell = env::var_os("SHELL").filter(|shell| !shell.is_empty());
+            self.task.command = vec![shell.unwrap_or("/bin/sh".into()), "-c".into(), script];
+        }
+        Ok(self)
+    }
 }
 
 /// Join a leader election and run a command while this process is the leader

@@ -65,3 +65,46 @@ fn connection_errors_name_the_setting() {
         }
     }
 }
+
+#[test]
+fn key_prefix_comes_from_the_option_the_variable_or_the_file() {
+    let fleet = Fleet::start(1);
+    let folder = tempfile::tempdir().unwrap();
+    let config = folder.path().join("config");
+    let run = |file: &str, variable: &str, option: &[&str]| {
+        fs::write(&config, format!("new_fleet = true\n{file}")).unwrap();
+        let mut command = quorumlock(&fleet, &[option, &["run", "job", "true"]].concat());
+        command.env("QUORUMLOCK_CONFIG", &config).env("QUORUMLOCK_KEY_PREFIX", variable);
+        command.output().unwrap()
+    };
+
+    for (file, variable, option, cause) in [
+        ("", "", &[][..], "QUORUMLOCK_KEY_PREFIX is empty"),
+        ("", "a:", &["--key-prefix", ""], "--key-prefix is empty"),
+        ("key_prefix = 'b:'", "a:", &[], r#"is "a:", but key_prefix in the config file is "b:""#),
+        ("existing_fleet = true", "a:", &[], "either new_fleet or existing_fleet"),
+    ] {
+        let output = run(file, variable, option);
+        assert_eq!(output.status.code(), Some(64), "{output:?}");
+        assert!(text(&output.stderr).contains(cause), "{output:?}");
+    }
+
+    for (file, variable, option, used) in [
+        ("", "a:", &[][..], "a:"),
+        ("key_prefix = 'b:'", "b:", &[], "b:"),
+        ("key_prefix = 'b:'", "a:", &["--key-prefix", "c:"], "c:"),
+    ] {
+        assert!(!fleet[0].exists(&format!("{used}marker")));
+        assert!(run(file, variable, option).status.success());
+        assert!(fleet[0].exists(&format!("{used}marker")));
+    }
+    assert!(!fleet[0].exists("quorumlock:marker"));
+}
+
+#[test]
+fn new_fleet_skips_the_quarantine_after_a_flush() {
+    let server = Server::start();
+    configured("", &server.url(), &["run", "job", "true"], 0);
+    server.ok(&["FLUSHALL"]);
+    configured("new_fleet = true", &server.url(), &["run", "-w", "5s", "job", "true"], 0);
+}

@@ -37,6 +37,13 @@ pub(crate) struct Servers {
     #[arg(long, value_name = "FILE", global = true, env = "QUORUMLOCK_CONFIG")]
     #[arg(value_hint = clap::ValueHint::FilePath)]
     pub(crate) config: Option<OsString>,
+    /// Prefix of all keys; runs with different prefixes share no locks [env: QUORUMLOCK_KEY_PREFIX]
+    ///
+    /// This option overrides the variable and the config file's key_prefix. The variable is refused
+    /// if it is empty or differs from the config file's key_prefix, because a run with the wrong
+    /// prefix would not exclude the others. Versions before 0.1.6 ignore the variable.
+    #[arg(long, value_name = "PREFIX", global = true)]
+    pub(crate) key_prefix: Option<String>,
     /// Log connections, node states, warnings and --once-per skips to stderr; -vv logs more
     ///
     /// -vv adds debug events, such as failed attempts and renewals. -vvv adds trace events.

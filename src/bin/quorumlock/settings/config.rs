@@ -35,6 +35,7 @@ pub(crate) struct Config {
     pub(crate) connect_timeout: Option<Duration>,
     #[serde(deserialize_with = "time")]
     pub(crate) node_timeout: Option<Duration>,
+    pub(crate) new_fleet: bool,
     pub(crate) existing_fleet: bool,
     pub(crate) serverless: bool,
     pub(crate) trust_durability: bool,
@@ -140,6 +141,9 @@ fn parse(text: &str) -> Result<Config, String> {
     let config: Config = toml::from_str(text).map_err(|error| describe(text, &error))?;
     if !config.nodes.is_empty() && !config.named_nodes.is_empty() {
         return Err("set either nodes or named_nodes, not both".to_owned());
+    }
+    if config.new_fleet && config.existing_fleet {
+        return Err("set either new_fleet or existing_fleet, not both".to_owned());
     }
     Ok(config)
 }

@@ -18,7 +18,7 @@ use crate::{
     },
     settings::{
         config::{Config, explain, invalid},
-        node_list, rotation,
+        key_prefix, node_list, rotation,
     },
 };
 
@@ -47,7 +47,11 @@ impl Fleet {
     /// file. An empty value counts as unset.
     pub(crate) fn find(given: args::Servers) -> Result<Self, Failure> {
         let named_file = given.config.filter(|file| !file.is_empty()).map(PathBuf::from);
-        let from_file = Self::from_named_or_default_file(named_file.as_ref())?;
+        let mut from_file = Self::from_named_or_default_file(named_file.as_ref())?;
+
+        let variable = env::var(key_prefix::VARIABLE);
+        let prefix = key_prefix::choose(given.key_prefix, variable, from_file.config.key_prefix);
+        from_file.config.key_prefix = prefix.map_err(|why| invalid(&why))?;
 
         // `given.nodes` comes from the command line or `QUORUMLOCK_NODES`. If it repeats the file's
         // nodes, the file is used, because `with_nodes` discards the nodes' names.
@@ -125,6 +129,7 @@ impl Fleet {
         builder = set(builder, config.key_prefix.as_ref(), LockerBuilder::key_prefix);
         builder = set(builder, config.identity.as_ref(), LockerBuilder::identity);
         builder = set(builder, self.max_ttl, LockerBuilder::max_ttl);
+        builder = enable(builder, config.new_fleet, LockerBuilder::new_fleet);
         builder = enable(builder, config.existing_fleet, LockerBuilder::existing_fleet);
         builder = enable(builder, config.serverless, LockerBuilder::serverless);
         builder = enable(builder, config.trust_durability, LockerBuilder::trust_durability);

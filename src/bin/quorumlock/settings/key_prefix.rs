@@ -1,0 +1,35 @@
+//! Chooses the key prefix. A wrong one silently gives a lock two holders, so doubtful input is refused.
+
+use std::env::VarError;
+
+pub(super) const VARIABLE: &str = "QUORUMLOCK_KEY_PREFIX";
+
+/// Returns the prefix from `--key-prefix`, or else the one on which the variable and the file agree.
+pub(super) fn choose(
+    option: Option<String>,
+    variable: Result<String, VarError>,
+    from_file: Option<String>,
+) -> Result<Option<String>, String> {
+    match option {
+        Some(prefix) if prefix.is_empty() => {
+            return Err("--key-prefix is empty; omit it to use the default prefix".to_owned());
+        }
+        Some(prefix) => return Ok(Some(prefix)),
+        None => {}
+    }
+
+    let prefix = match variable {
+        Ok(prefix) => prefix,
+        Err(VarError::NotPresent) => return Ok(from_file),
+        Err(VarError::NotUnicode(_)) => return Err(format!("{VARIABLE} must be UTF-8 text")),
+    };
+    if prefix.is_empty() {
+        return Err(format!("{VARIABLE} is empty; set it to a prefix, or unset it"));
+    }
+    match from_file {
+        Some(other) if other != prefix => Err(format!(
+            "{VARIABLE} is {prefix:?}, but key_prefix in the config file is {other:?}; remove the wrong one"
+        )),
+        Some(_) | None => Ok(Some(prefix)),
+    }
+}

@@ -20,6 +20,10 @@ use std::{
     env,
     error::Error,
     io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -57,6 +61,8 @@ const SCHEMA: &str = "
 #[derive(Clone)]
 struct App {
     locker: Locker,
+    /// Whether the lock servers have been available at some time.
+    has_been_ready: Arc<AtomicBool>,
     pool: PgPool,
     /// Critical sections in progress, including those whose client has disconnected.
     tasks: TaskTracker,
@@ -78,6 +84,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
         .route("/metrics", get(async move || metrics.render()))
         .with_state(App {
             locker: locker.with_options(LockOptions::new().wait_timeout(REQUEST_WAIT)),
+            has_been_ready: Arc::default(),
             pool: pool.clone(),
             tasks: tasks.clone(),
         });
@@ -135,8 +142,17 @@ fn shutdown_signal() -> io::Result<impl Future<Output = ()>> {
     })
 }
 
+/// Keeps a misconfigured replica out of the load balancer. A later outage of the lock servers affects
+/// all replicas, so failing then would also stop the requests that need no lock.
 async fn ready(State(app): State<App>) -> StatusCode {
-    if app.locker.is_ready() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+    if app.locker.is_ready() {
+        app.has_been_ready.store(true, Ordering::Relaxed);
+    }
+    if app.has_been_ready.load(Ordering::Relaxed) {
+        StatusCode::OK
+    } else {
+        StatusCode::SERVICE_UNAVAILABLE
+    }
 }
 
 async fn balances(State(app): State<App>) -> Result<Json<BTreeMap<i64, i64>>, AppError> {

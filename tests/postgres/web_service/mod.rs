@@ -134,7 +134,7 @@ async fn service_starts_before_redis_and_applies_only_valid_transfers() {
     let port = free_port();
     let _replica = deployment.start_replica(port);
     until("a failing probe", async || status(port, "GET /ready", "").await == Some(503)).await;
-    let _redis = deployment.start_redis();
+    let redis = deployment.start_redis();
     until_ready(port).await;
 
     for (case, body, expected) in [
@@ -158,6 +158,15 @@ async fn service_starts_before_redis_and_applies_only_valid_transfers() {
         let response = receive(&mut send(port, route, "").await.unwrap()).await;
         assert!(response.contains(expected), "{response}");
     }
+
+    // An outage of the lock servers does not take the replica out of the load balancer.
+    drop(redis);
+    until("the outage to be noticed", async || {
+        let metrics = receive(&mut send(port, "GET /metrics", "").await.unwrap()).await;
+        metrics.contains(r#"state="unreachable"} 1"#)
+    })
+    .await;
+    assert_eq!(status(port, "GET /ready", "").await, Some(200));
 }
 
 #[tokio::test]

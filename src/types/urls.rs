@@ -74,7 +74,8 @@ fn address(rest: &str) -> Option<&str> {
     consists_of(host, ".-_").then_some(if has_port { address } else { host })
 }
 
-fn consists_of(text: &str, punctuation: &str) -> bool {
+/// Whether the text is not empty, and has only ASCII letters, digits and this `punctuation`.
+pub(crate) fn consists_of(text: &str, punctuation: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
 }
 

@@ -59,6 +59,7 @@ async fn who_free_and_doctor_use_a_separate_sentinel_password() {
     assert!(report["is_well"] == true && report["nodes"][0]["master"] == master.addr(), "{report}");
     for (url, cause) in [
         (format!("redis://:sentinel-secret@{}", sentinel.addr()), "it is a sentinel"),
+        (url.replace("&sentinelPassword=sentinel-secret", ""), "the parameter sentinelPassword"),
         (url.replace("Name=m", "Name=typo"), "no master named \"typo\""),
     ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlock"));
@@ -74,4 +75,7 @@ async fn who_without_a_name_lists_the_locks_of_a_cluster() {
     let cluster = Cluster::manual(3);
     // Neither seed in the URL is the master of the locks' slot.
     assert_lists_and_frees(&cluster.url()).await;
+
+    let seeds: Vec<_> = cluster.servers().iter().map(Server::addr).collect();
+    succeed(&format!("redis-cluster://{}", seeds.join(",")), &["who"]);
 }

@@ -6,12 +6,16 @@ use fred::types::config::{ClusterDiscoveryPolicy, Config, Server, ServerConfig};
 use percent_encoding::percent_decode_str;
 use url::Url;
 
+use super::deployment_url;
 use crate::{
     runtime::resolver::Resolver,
     types::{
         ConfigError, Credentials, CredentialsCallback, NodeName, redacted, urls::split_scheme,
     },
 };
+
+const PORT: u16 = 6379;
+const SENTINEL_PORT: u16 = 26379;
 
 /// The query parameters of every scheme. redis-rs uses the last three.
 const COMMON_PARAMETERS: [&str; 6] = ["db", "username", "password", "user", "pass", "protocol"];
@@ -68,7 +72,9 @@ impl Endpoint {
         let endpoint = Self::parse(url)?;
         endpoint.standalone_name().map_err(|_| ConfigError::Url {
             url: redacted(url),
-            reason: "a Sentinel or Cluster deployment is one node: pass its URL alone to Locker::open or LockerBuilder::urls".to_owned(),
+            reason: "a Sentinel or Cluster deployment is one node: pass one URL to Locker::open or LockerBuilder::urls, \
+                     with all seeds after a single scheme, as in redis-cluster://a:6379,b:6379 or \
+                     redis-sentinel://a:26379,b:26379/mymaster".to_owned(),
         })?;
         Ok(endpoint)
     }
@@ -104,11 +110,15 @@ enum Kind {
 impl Kind {
     /// Also returns whether the scheme requires TLS.
     fn of_scheme(scheme: &str) -> Result<(Self, bool), &'static str> {
-        let (base, kind) =
-            [("-sentinel", Self::Sentinel), ("-cluster", Self::Cluster), ("+unix", Self::Unix)]
-                .into_iter()
-                .find_map(|(suffix, kind)| Some((scheme.strip_suffix(suffix)?, kind)))
-                .unwrap_or((scheme, Self::Standalone));
+        let (base, kind) = [
+            ("-sentinel", Self::Sentinel),
+            ("+sentinel", Self::Sentinel),
+            ("-cluster", Self::Cluster),
+            ("+unix", Self::Unix),
+        ]
+        .into_iter()
+        .find_map(|(suffix, kind)| Some((scheme.strip_suffix(suffix)?, kind)))
+        .unwrap_or((scheme, Self::Standalone));
 
         match base {
             "redis" | "valkey" => Ok((kind, false)),
@@ -126,9 +136,13 @@ impl Kind {
     fn parameters(self) -> &'static [&'static str] {
         match self {
             Self::Standalone | Self::Unix => &[],
-            Self::Sentinel => {
-                &["node", "sentinelServiceName", "sentinelUsername", "sentinelPassword"]
-            }
+            Self::Sentinel => &[
+                "node",
+                "sentinelServiceName",
+                "sentinelMasterId",
+                "sentinelUsername",
+                "sentinelPassword",
+            ],
             Self::Cluster => &["node"],
         }
     }
@@ -145,7 +159,15 @@ fn parse(text: &str) -> Result<Endpoint, String> {
     })?;
     let (kind, requires_tls) = Kind::of_scheme(&scheme.to_ascii_lowercase())?;
 
-    let url = parse_syntax(kind, rest)?;
+    let rest = match kind {
+        Kind::Sentinel => {
+            let rest = deployment_url::with_node_parameters(rest, SENTINEL_PORT);
+            deployment_url::with_name_parameter(&rest)
+        }
+        Kind::Cluster => deployment_url::with_node_parameters(rest, PORT),
+        Kind::Standalone | Kind::Unix => rest.to_owned(),
+    };
+    let url = parse_syntax(kind, &rest)?;
     check_tls_parameters(&url, requires_tls)?;
     // The value has no effect, because each connection negotiates its protocol.
     if !matches!(parameter(&url, "protocol").as_deref(), None | Some("2" | "3" | "resp2" | "resp3"))
@@ -202,7 +224,16 @@ fn parse_syntax(kind: Kind, rest: &str) -> Result<Url, String> {
         return Err("no host".into());
     }
     if host.contains([',', ';', '&', '=']) {
-        return Err("invalid host; in a list, each URL needs its own scheme".into());
+        return Err(match kind {
+            Kind::Sentinel | Kind::Cluster => {
+                "invalid host; separate the seeds with commas, as in a:6379,b:6379"
+            }
+            Kind::Standalone | Kind::Unix => {
+                "invalid host; for a quorum of independent masters, each URL needs its own scheme; \
+                 for the seeds of one deployment, use redis-cluster:// or redis-sentinel://"
+            }
+        }
+        .into());
     }
 
     // The `url` crate rejects credentials without a host.
@@ -276,7 +307,7 @@ fn decode(text: &str) -> Result<String, String> {
 /// Returns the addresses to connect to. For Sentinel and Cluster, these are the URL's `node`
 /// parameters followed by its host.
 fn servers(kind: Kind, url: &Url) -> Result<ServerConfig, String> {
-    let port = url.port().unwrap_or(if kind == Kind::Sentinel { 26379 } else { 6379 });
+    let port = url.port().unwrap_or(if kind == Kind::Sentinel { SENTINEL_PORT } else { PORT });
     let server = Server::new(url.host_str().unwrap_or_default(), port);
 
     let mut hosts = Vec::new();
@@ -293,14 +324,25 @@ fn servers(kind: Kind, url: &Url) -> Result<ServerConfig, String> {
         }
         Kind::Sentinel => ServerConfig::new_sentinel(
             hosts.iter().map(|server| (&*server.host, server.port)).collect(),
-            parameter(url, "sentinelServiceName")
-                .ok_or("the master's name is missing: add ?sentinelServiceName=mymaster")?,
+            master_name(url)?,
         ),
         #[cfg(unix)]
         Kind::Unix => ServerConfig::new_unix_socket(decode(url.path())?),
         #[cfg(not(unix))]
         Kind::Unix => return Err("this platform does not support Unix sockets".into()),
     })
+}
+
+fn master_name(url: &Url) -> Result<String, &'static str> {
+    let is_name = |key: &str| matches!(key, "sentinelServiceName" | "sentinelMasterId");
+    let name = parameter(url, "sentinelServiceName").or_else(|| parameter(url, "sentinelMasterId"));
+    let name = name.ok_or("the master's name is missing: add ?sentinelServiceName=mymaster")?;
+
+    let alias = parameter(url, "sentinelMasterId");
+    if alias.is_some() && url.query_pairs().any(|(key, value)| is_name(&key) && value != name) {
+        return Err("the URL names different masters");
+    }
+    Ok(name)
 }
 
 fn database(kind: Kind, url: &Url) -> Result<Option<u8>, &'static str> {
@@ -394,6 +436,39 @@ mod tests {
                 (Err(error), Err(advice)) => assert!(error.contains(advice), "{url}: {error}"),
                 (parsed, _) => assert_eq!(parsed.ok(), expected.ok(), "{url}"),
             }
+        }
+    }
+
+    #[test]
+    fn seed_lists_and_sentinel_urls_of_other_clients_are_accepted() {
+        let sentinel = "redis-sentinel://u:p,w@a/2?sentinelServiceName=m&node=b:1&node=[::1]:26379";
+        for (url, canonical) in [
+            ("redis-cluster://a,b:1, c", "redis-cluster://a?node=b:1&node=c:6379"),
+            ("redis-cluster://:p@a,b?node=c:1", "redis-cluster://:p@a?node=c:1&node=b:6379"),
+            ("redis-sentinel://u:p,w@a,b:1,[::1]/2?sentinelServiceName=m", sentinel),
+            ("redis-sentinel://u:p,w@a,b:1,[::1]/2?sentinelMasterId=m", sentinel),
+            ("redis+sentinel://u:p,w@a,b:1,[::1]/m/2", sentinel),
+            ("redis-sentinel://a/m", "redis-sentinel://a?sentinelServiceName=m"),
+        ] {
+            let settings = |url| {
+                let Config { server, username, password, database, .. } = parse(url)?.config;
+                Ok::<_, String>((server, username, password, database))
+            };
+            assert_eq!(settings(url), Ok(settings(canonical).unwrap()), "{url}");
+        }
+
+        for (url, advice) in [
+            ("redis://a,b", "use redis-cluster://"),
+            ("redis-cluster://a;b", "separate the seeds with commas"),
+            ("redis-cluster://a,b&password=c", "separate the seeds with commas"),
+            ("redis-cluster://a,b:port", "separate the seeds with commas"),
+            ("redis-cluster://:p,w/x@a", "percent-encoded"),
+            ("redis-sentinel://a/m?sentinelServiceName=other", "different masters"),
+            ("redis-sentinel://a/m&sentinelPassword=x", "separated by `&`"),
+            ("redis-sentinel://a,b/2", "add ?sentinelServiceName"),
+        ] {
+            let error = parse(url).err().unwrap();
+            assert!(error.contains(advice), "{url}: {error}");
         }
     }
 

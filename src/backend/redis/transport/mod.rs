@@ -13,6 +13,7 @@
 //! 3. The driver polls each call to completion, because fred sends a command even if its future is
 //!    dropped.
 
+mod deployment_url;
 mod config;
 pub(crate) mod reply;
 mod task;

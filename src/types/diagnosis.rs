@@ -40,6 +40,8 @@ pub struct Diagnosis {
     pub problems: Vec<String>,
     /// Known risks that are not configuration errors, such as bugs in the server's version.
     pub warnings: Vec<String>,
+    /// How long the sentinels wait before they consider the master down.
+    pub(crate) down_after: Option<Duration>,
 }
 
 impl Diagnosis {

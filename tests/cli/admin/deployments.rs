@@ -14,6 +14,7 @@ use crate::{
     support::{
         Server,
         deployment::{Cluster, Deployment},
+        eventually,
     },
     text,
 };
@@ -78,4 +79,37 @@ async fn who_without_a_name_lists_the_locks_of_a_cluster() {
 
     let seeds: Vec<_> = cluster.servers().iter().map(Server::addr).collect();
     succeed(&format!("redis-cluster://{}", seeds.join(",")), &["who"]);
+}
+
+#[test]
+fn doctor_warns_of_a_slow_failover_and_of_a_url_that_bypasses_the_sentinels() {
+    let master = Server::with_args(&["--appendonly", "yes"]);
+    let warnings = |url: &str| json(url, &["doctor", "--json"])["nodes"][0]["warnings"].to_string();
+    assert_eq!(warnings(&master.url()), "[]");
+
+    let sentinel = Server::sentinel(&format!("sentinel monitor m 127.0.0.1 {} 1\n", master.port()));
+    eventually("the warning", LIMIT, || warnings(&master.url()).contains("redis-sentinel://"));
+
+    let url = format!("redis-sentinel://{}/m", sentinel.addr());
+    let slow = warnings(&url);
+    assert!(slow.contains("is 30000") && slow.contains("down-after-milliseconds 1000"), "{slow}");
+    assert!(!slow.contains("bypasses"), "{slow}");
+
+    sentinel.ok(&["SENTINEL", "SET", "m", "down-after-milliseconds", "1000"]);
+    assert_eq!(warnings(&url), "[]");
+}
+
+#[test]
+fn one_long_ttl_is_named_by_doctor_and_by_the_next_quarantine() {
+    let server = Server::with_args(&["--appendonly", "yes"]);
+    let url = server.url();
+    succeed(&url, &["run", "--ttl", "60s", "job", "true"]);
+    let report = succeed(&url, &["doctor"]);
+    assert!(text(&report.stdout).contains("has recorded a TTL of 60 s"), "{report:?}");
+
+    server.restart();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlock"));
+    let output =
+        command.args(["--nodes", &url, "run", "-w", "3s", "job", "true"]).output().unwrap();
+    assert!(text(&output.stderr).contains("a TTL of up to 60 s"), "{output:?}");
 }

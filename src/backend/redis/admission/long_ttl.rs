@@ -6,10 +6,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::backend::redis::protocol::Marker;
+use crate::{backend::redis::protocol::Marker, types::DEFAULT_TTL};
 
-/// Longer quarantines are reported with advice to end them early.
-pub(super) const LONG_QUARANTINE: Duration = Duration::from_secs(60);
+/// A longer `max_ttl` is reported, although it was chosen on purpose.
+const LONG_QUARANTINE: Duration = Duration::from_secs(60);
 
 /// What one node's markers have recorded.
 #[derive(Clone, Copy, Debug)]
@@ -61,10 +61,15 @@ impl TtlHistory {
     }
 }
 
-/// Returns a diagnostic warning if a node's `recorded` TTL or `max_ttl` makes quarantines long.
+/// Returns a diagnostic warning if a node's `recorded` TTL or `max_ttl` makes quarantines long. A
+/// recorded TTL is reported as soon as it exceeds the configured one, because nothing else shows it.
 pub(crate) fn warning(recorded: Option<Duration>, max_ttl: Option<Duration>) -> Option<String> {
-    let longest = recorded.max(max_ttl).filter(|longest| *longest > LONG_QUARANTINE)?;
-    let cause = if max_ttl == Some(longest) { "max_ttl is" } else { "it has recorded a TTL of" };
+    let configured = max_ttl.unwrap_or_default().max(DEFAULT_TTL);
+    let (cause, longest) = match recorded {
+        Some(recorded) if recorded > configured => ("it has recorded a TTL of", recorded),
+        Some(_) | None if configured > LONG_QUARANTINE => ("max_ttl is", configured),
+        Some(_) | None => return None,
+    };
     Some(format!(
         "{cause} {} s, so each quarantine after a restart or failover lasts that long: stop using \
          long TTLs, lower max_ttl in every program that sets it, and run `quorumlock fleet admit`",

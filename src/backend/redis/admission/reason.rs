@@ -1,12 +1,15 @@
 //! The reason that is reported for a quarantine.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
-use super::{Node, long_ttl::LONG_QUARANTINE};
+use super::Node;
 use crate::{
     backend::redis::protocol::{Marker, marker::Cause},
     types::{DEFAULT_TTL, NodeFailure, millis},
 };
+
+/// From this TTL on, `fleet admit` saves enough time to be recommended.
+const LONG_TTL: Duration = Duration::from_secs(30);
 
 /// Why a node is quarantined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,7 +17,7 @@ pub(crate) enum QuarantineReason {
     /// Its marker is missing or stale.
     PossibleDataLoss,
     /// Its marker is missing or stale, and the fleet has used a long TTL.
-    LongTtl,
+    LongTtl { ttl_ms: u64 },
     /// No node has a trace of earlier locks, but the fleet cannot be proved to be new.
     FirstUseOrDataLoss,
     /// The fleet seems to be new.
@@ -39,9 +42,13 @@ impl fmt::Display for QuarantineReason {
                 let first_use = "the first use of a second database, or of a fleet with a missing node";
                 return write!(f, "it is empty, as at {first_use}; or {}", NodeFailure::DATA_LOSS);
             }
-            Self::LongTtl => {
-                "it may have lost locks with a long TTL; if none is held, `quorumlock fleet admit` \
-                 ends the quarantine early"
+            Self::LongTtl { ttl_ms } => {
+                return write!(
+                    f,
+                    "it may have lost locks with a TTL of up to {} s, the longest that a client has \
+                     used; if none is held, `quorumlock fleet admit` ends the quarantine early",
+                    ttl_ms.div_ceil(1_000)
+                );
             }
             Self::NewFleet => "no reachable node has been used for locks yet",
             Self::YoungServer => {
@@ -107,8 +114,8 @@ impl Node<'_> {
                 QuarantineReason::CountChanged
             }
             Cause::KeysEvicted => QuarantineReason::Evicts,
-            Cause::DataLoss if quarantine_ttl_ms > millis(LONG_QUARANTINE) => {
-                QuarantineReason::LongTtl
+            Cause::DataLoss if quarantine_ttl_ms >= millis(LONG_TTL) => {
+                QuarantineReason::LongTtl { ttl_ms: quarantine_ttl_ms }
             }
             Cause::DataLoss if self.may_be_first_use() => QuarantineReason::FirstUseOrDataLoss,
             Cause::DataLoss => QuarantineReason::PossibleDataLoss,

@@ -1,6 +1,7 @@
 //! Assembles the node drivers and the renewal task into a [`Backend`].
 
 pub(crate) mod connect;
+mod failover_time;
 mod holder;
 mod occupancy;
 mod poll;
@@ -46,9 +47,9 @@ use crate::{
     },
     runtime::{Environment, Mutex},
     types::{
-        AcquireError, Answer, ConnectError, Diagnosis, Drained, FailedAttempt, FencingToken,
-        Holder, Key, LockParams, NodeOutcome, NodeReports, OptionsError, OwnerId, RawKeyError,
-        Record, RecordCopying, Resource, ResumeError, Ticket, millis,
+        AcquireError, Answer, ConnectError, DEFAULT_TTL, Diagnosis, Drained, FailedAttempt,
+        FencingToken, Holder, Key, LockParams, NodeOutcome, NodeReports, OptionsError, OwnerId,
+        RawKeyError, Record, RecordCopying, Resource, ResumeError, Ticket, millis,
     },
 };
 
@@ -508,6 +509,10 @@ impl Backend for RedisBackend {
             }
             let max_ttl = self.quorum.registry.max_ttl();
             diagnosis.warnings.extend(long_ttl::warning(diagnosis.recorded_ttl, max_ttl));
+            if let Some(down_after) = diagnosis.down_after {
+                let ttl = max_ttl.unwrap_or_default().max(DEFAULT_TTL);
+                diagnosis.warnings.extend(failover_time::warning(down_after, ttl));
+            }
             diagnosis
         })))
     }

@@ -43,6 +43,8 @@ const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(1);
 const READ_BATCH: usize = 250;
 const NO_EVICTION_COUNT: &str = "does not report evicted_keys, so the eviction of an unprotected lock goes \
     unnoticed and allows two holders: give every client the same version and ACL, and avoid raw keys";
+const BYPASSES_SENTINELS: &str = "sentinels monitor this server, but its URL bypasses them, so a failover can give a \
+    lock two holders: stop all clients, and switch them to one redis-sentinel://host:26379/mymaster URL";
 const TIME_FORBIDDEN: &str = "forbids TIME in scripts, so waiters poll and locks are not protected from eviction: \
     ask the provider to allow it";
 
@@ -97,16 +99,28 @@ impl RedisNode {
         let mut found = Diagnosis {
             master: master.map(|master| master.address.to_string()),
             recorded_ttl: marker.map(|marker| Duration::from_millis(marker.quarantine_ms())),
+            down_after: self.discovery.as_ref().and_then(|discovery| discovery.down_after()),
             ..diagnosis(&info, &missing, client_unix_ms, is_mirrored)
         };
         if let Some(why) = commands.write_refusal(&server, &info, keys).await? {
             found.problems.push(format!("{}: {why}", NodeFailure::UNWRITABLE));
+        }
+        // Checked last, because a proxy may close the connection at an unknown command.
+        if self.discovery.is_none() && commands.has_sentinels().await {
+            found.warnings.push(BYPASSES_SENTINELS.to_owned());
         }
         Ok(found)
     }
 }
 
 impl Commands {
+    /// Whether sentinels monitor the server. The permission is optional, so a refusal counts as no.
+    async fn has_sentinels(&self) -> bool {
+        let reply = self.send("PUBSUB", &["NUMSUB", "__sentinel__:hello"]).await;
+        let counts = reply.ok().and_then(|reply| reply.convert::<(String, u64)>().ok());
+        counts.is_some_and(|(_channel, subscribers)| subscribers > 0)
+    }
+
     /// Returns the reply of `permissions.lua`, or the permission that the user lacks to run it.
     async fn missing_permissions(
         &self,

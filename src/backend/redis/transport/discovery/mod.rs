@@ -148,6 +148,11 @@ impl Discovery {
         self.shared.state().peers.addresses(&master.address)
     }
 
+    /// How long the sentinels wait before they consider the master down. `None` in a Cluster.
+    pub(super) fn down_after(&self) -> Option<Duration> {
+        self.shared.state().peers.down_after()
+    }
+
     /// Cancels all queries and closes all connections.
     pub(super) fn disconnect(&self) {
         self.queries.lock().abort_all();

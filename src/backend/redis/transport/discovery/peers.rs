@@ -123,6 +123,11 @@ impl Peers {
         }
     }
 
+    /// The longest `down-after-milliseconds` that a sentinel has reported.
+    pub(super) fn down_after(&self) -> Option<Duration> {
+        self.reports_since(0).filter_map(|report| report.down_after).max()
+    }
+
     /// The peers in `scope` that have not replied in this round.
     pub(super) fn pending(&self, round: u64, scope: Scope) -> Vec<Server> {
         let peers = match scope {

@@ -3,7 +3,10 @@
 //! The client accepts a master once a quorum of *voters* report it. All sentinels are voters. In a
 //! Cluster, the masters of the other shards are, or the master itself if there is only one shard.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use fred::types::config::Server;
 
@@ -45,6 +48,8 @@ pub(super) struct Report {
     /// The peers that the sender lists.
     pub(super) peers: Vec<Server>,
     pub(super) cluster: Option<Topology>,
+    /// How long a sentinel waits before it considers the master down. Only used for diagnosis.
+    pub(super) down_after: Option<Duration>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,6 +96,7 @@ impl Report {
             if address == listed { run_id_if_unresponsive(fields, flags) } else { None };
 
         let epoch = fields.get("config-epoch")?.parse().ok()?;
+        let down_after_ms = fields.get("down-after-milliseconds").and_then(|ms| ms.parse().ok());
         let others: usize = fields.get("num-other-sentinels")?.parse().ok()?;
         Some(Self {
             sender: sender.to_owned(),
@@ -102,6 +108,7 @@ impl Report {
             quorum: quorum(others.saturating_add(1)),
             peers: Vec::new(),
             cluster: None,
+            down_after: down_after_ms.map(Duration::from_millis),
         })
     }
 
@@ -151,6 +158,7 @@ impl Report {
             // Half of the shards, rounded up, is a majority of the masters other than the owner.
             quorum: shards.div_ceil(2),
             peers,
+            down_after: None,
             cluster: Some(Topology {
                 ids: nodes.iter().map(|node| node.id.to_owned()).collect(),
                 shards,

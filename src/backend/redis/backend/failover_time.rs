@@ -1,0 +1,45 @@
+//! Decides whether held locks can outlast a Sentinel failover.
+
+use std::time::Duration;
+
+/// The time from detecting the master's failure until clients renew on its successor.
+const PROMOTION: Duration = Duration::from_secs(2);
+/// The CLI keeps its command running through an outage of a third of the TTL. The library tolerates more.
+const TTL_PER_OUTAGE: u32 = 3;
+/// Sentinels ping the master once per second, so they cannot detect a failure reliably in less.
+const MIN_DOWN_AFTER: Duration = Duration::from_secs(1);
+
+/// Returns a diagnostic warning if sentinels that wait for `down_after` fail over too late for `ttl`.
+pub(super) fn warning(down_after: Duration, ttl: Duration) -> Option<String> {
+    let needed_ttl = down_after.saturating_add(PROMOTION).saturating_mul(TTL_PER_OUTAGE);
+    if ttl >= needed_ttl {
+        return None;
+    }
+
+    let outage = ttl.checked_div(TTL_PER_OUTAGE).unwrap_or_default();
+    let fitting =
+        Duration::from_secs(outage.saturating_sub(PROMOTION).as_secs()).max(MIN_DOWN_AFTER);
+    Some(format!(
+        "down-after-milliseconds is {}, so a crash of the master can end held locks with a TTL of {} s, \
+         and terminate the CLI's commands: run `SENTINEL SET <name> down-after-milliseconds {}` on every \
+         sentinel, or set ttl and max_ttl to {} s in every program",
+        down_after.as_millis(),
+        ttl.as_secs(),
+        fitting.as_millis(),
+        needed_ttl.as_secs_f64().ceil()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_recommended_value_ends_the_warning() {
+        let seconds = Duration::from_secs;
+        let text = warning(seconds(5), seconds(10)).unwrap();
+        assert!(text.contains("milliseconds 1000`") && text.contains("to 21 s"), "{text}");
+        assert_eq!(warning(seconds(1), seconds(10)), None);
+        assert_eq!(warning(seconds(5), seconds(21)), None);
+    }
+}

@@ -263,3 +263,20 @@ async fn mysql_command_that_locks_the_tables_is_told_why_it_is_terminated() {
     assert!(stderr.contains(r#""backup" could not be renewed"#), "{stderr}");
     assert!(stderr.contains("locked"), "{stderr}");
 }
+
+#[tokio::test]
+async fn mysql_user_without_create_can_follow_the_advice() {
+    let server = MySql::start();
+    server.sql("CREATE USER locks; GRANT SELECT, INSERT, UPDATE, DELETE ON app.* TO locks");
+    let url = server.url().replace("root", "locks");
+    let url = format!("{url}{}serverVersion=8.0.32", if url.contains('?') { '&' } else { '?' });
+
+    let refused = command(&url, &["run", "job", "true"]).output().await.unwrap();
+    assert!(
+        String::from_utf8_lossy(&refused.stderr).contains("`quorumlock schema`"),
+        "{refused:?}"
+    );
+
+    server.sql(&output(&url, &["schema"]).await);
+    output(&url, &["run", "job", "true"]).await;
+}

@@ -125,8 +125,12 @@ async fn dispatch(Arguments { servers, action }: Arguments) -> Result<End, Failu
         Action::Fleet(FleetAction::Admit(admit)) => {
             admit::admit(&Fleet::find(servers)?, admit).await
         }
-        #[cfg(feature = "postgres")]
-        Action::Schema { upgrade } => Ok(pages::schema(upgrade)),
+        #[cfg(any(feature = "postgres", feature = "mysql"))]
+        Action::Schema { upgrade } => {
+            // The command needs no server, so a missing or invalid configuration is no error.
+            let is_mysql = Fleet::find(servers).is_ok_and(|fleet| fleet.is_mysql());
+            pages::schema(is_mysql, upgrade)
+        }
         Action::Completions { shell } => Ok(pages::completions(shell)),
         Action::Man { folder } => pages::man(&folder),
         Action::Watch(watch) => {

@@ -84,7 +84,7 @@ pub(super) fn of_statement(error: Error) -> StoreError {
         // Access to the database, a table or a column is denied.
         Some(1044 | 1142 | 1143) => StoreError::rejected(format!(
             "{message}; grant SELECT, INSERT, UPDATE and DELETE on quorumlock_entries and quorumlock_state, \
-             and either grant CREATE or run MySqlStore::SCHEMA"
+             and either grant CREATE, or run the output of `quorumlock schema` (MySqlStore::SCHEMA) as a migration"
         )),
         Some(NO_DATABASE) => {
             StoreError::rejected("no database is selected; add one, as in mysql://host/app")

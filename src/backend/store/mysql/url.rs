@@ -14,6 +14,9 @@ use super::MySqlStore;
 const PARAMETERS: &str = "ssl-mode ssl-ca ssl-cert ssl-key sslmode sslca sslcert sslkey socket \
     charset collation timezone time-zone statement-cache-capacity allow-replica";
 
+/// Doctrine's URLs state the server's version, which has no effect on the connection.
+const IGNORED_PARAMETER: &str = "serverVersion";
+
 /// Returns the store, or the reason why the URL is invalid.
 pub(crate) fn parse(text: &str) -> Result<MySqlStore, String> {
     let advice = "expected mysql://user:password@host:port/database, with any / ? # @ in the password percent-encoded";
@@ -33,7 +36,8 @@ pub(crate) fn parse(text: &str) -> Result<MySqlStore, String> {
     }
 
     // The error omits the name of the unknown parameter, which may be part of a password.
-    let is_known = |name: &str| PARAMETERS.split(' ').any(|known| known == name);
+    let is_known =
+        |name: &str| name == IGNORED_PARAMETER || PARAMETERS.split(' ').any(|known| known == name);
     if url.query_pairs().any(|(name, _)| !is_known(&name)) {
         return Err(
             "unknown parameter; use ssl-mode, ssl-ca, ssl-cert, ssl-key, socket or allow-replica"

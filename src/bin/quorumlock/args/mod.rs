@@ -75,8 +75,11 @@ pub(crate) enum Action {
     /// Change the list of Redis nodes, or end a long quarantine
     #[command(subcommand)]
     Fleet(FleetAction),
-    /// Print the SQL that installs the PostgreSQL schema, to run in one transaction
-    #[cfg(feature = "postgres")]
+    /// Print the SQL that installs the PostgreSQL schema or the MySQL tables
+    ///
+    /// The output is for MySQL if the configured server is MySQL or MariaDB, and otherwise for
+    /// PostgreSQL. Run the PostgreSQL schema in one transaction.
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
     Schema {
         /// Print the SQL that upgrades an installed schema instead
         #[arg(long)]

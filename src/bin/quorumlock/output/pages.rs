@@ -1,4 +1,4 @@
-//! Output that needs no server: shell completions, man pages and the PostgreSQL schema.
+//! Output that needs no server: shell completions, man pages and the SQL schemas.
 
 use std::{fs, path::Path};
 
@@ -18,10 +18,36 @@ pub(crate) fn completions(shell: Shell) -> End {
     End::Exited(0)
 }
 
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+pub(crate) fn schema(is_mysql: bool, is_upgrade: bool) -> Result<End, Failure> {
+    let sql = if is_mysql { mysql_schema(is_upgrade) } else { postgres_schema(is_upgrade) };
+    write(sql.map_err(|why| Failure::new(End::Usage, why))?);
+    Ok(End::Exited(0))
+}
+
+#[cfg(feature = "mysql")]
+fn mysql_schema(is_upgrade: bool) -> Result<&'static str, &'static str> {
+    if is_upgrade {
+        Err("the MySQL tables need no upgrade")
+    } else {
+        Ok(quorumlock::store::MySqlStore::SCHEMA)
+    }
+}
+
+#[cfg(all(feature = "postgres", not(feature = "mysql")))]
+fn mysql_schema(_is_upgrade: bool) -> Result<&'static str, &'static str> {
+    Err("MySQL and MariaDB require the `mysql` feature")
+}
+
 #[cfg(feature = "postgres")]
-pub(crate) fn schema(is_upgrade: bool) -> End {
-    write(if is_upgrade { quorumlock::POSTGRES_UPGRADE } else { quorumlock::POSTGRES_SCHEMA });
-    End::Exited(0)
+#[expect(clippy::unnecessary_wraps, reason = "fails without the feature")]
+fn postgres_schema(is_upgrade: bool) -> Result<&'static str, &'static str> {
+    Ok(if is_upgrade { quorumlock::POSTGRES_UPGRADE } else { quorumlock::POSTGRES_SCHEMA })
+}
+
+#[cfg(all(feature = "mysql", not(feature = "postgres")))]
+fn postgres_schema(_is_upgrade: bool) -> Result<&'static str, &'static str> {
+    Err("set QUORUMLOCK_NODES to a MySQL URL; PostgreSQL requires the `postgres` feature")
 }
 
 /// Writes the main man page and one page per subcommand, including nested ones.

@@ -145,6 +145,10 @@ impl Fleet {
         is_redis(&self.nodes.join(","))
     }
 
+    pub(crate) fn is_mysql(&self) -> bool {
+        self.nodes.iter().any(|url| node_list::is_mysql(url))
+    }
+
     pub(crate) fn connect_timeout(&self) -> Option<Duration> {
         self.config.connect_timeout
     }
@@ -189,7 +193,7 @@ impl Fleet {
     }
 
     fn track(&self, locker: &Locker) {
-        if self.nodes.iter().any(|url| node_list::is_mysql(url)) {
+        if self.is_mysql() {
             TO_CLOSE.with_borrow_mut(|lockers| lockers.push(locker.clone()));
         }
     }

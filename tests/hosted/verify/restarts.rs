@@ -34,7 +34,7 @@ fn restart_one_node() -> Result<(), String> {
             3
         );
     }
-    assert!(tests[1].read("plot.svg").contains(">node 1 quarantined<"));
+    assert!(tests[1].read("plot.svg").contains(&format!(">{} quar", fleet[1].addr())));
     Ok(())
 }
 

@@ -27,8 +27,8 @@ use crate::duration;
 /// latency_ms with p50, p90, p99 and max.
 #[derive(Args, Debug)]
 pub(crate) struct Verify {
-    /// Length of the test, at most 1d, or 1h with --all
-    #[arg(long, value_name = "TIME", value_parser = duration::parse, default_value = "1m")]
+    /// Length of the test, at most 1d, or 1h with --all; the default suits a rolling restart of three nodes
+    #[arg(long, value_name = "TIME", value_parser = duration::parse, default_value = "3m")]
     pub(crate) duration: Duration,
     /// Number of clients; each makes at most 20 acquisitions per second
     #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u8).range(2..=32), default_value_t = 4)]

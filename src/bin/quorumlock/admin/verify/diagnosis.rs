@@ -7,6 +7,8 @@ use super::observations::Observations;
 const SPLIT_BRAIN: &str = "a failover left the old master writable; stop it before the promotion";
 const EMPTY_RESTART: &str =
     "all servers lost their data and looked new; set existing_fleet in every program";
+const DATA_LOSS: &str =
+    "the servers lost their data or were restored; see the failures on your backend's page";
 const DELETION: &str = "a lock was deleted, evicted or rolled back; see `quorumlock doctor`";
 const CLOCK_JUMP: &str = "a server's clock jumped; let NTP slew it instead";
 const CLIENT_BUG: &str = "a bug in quorumlock; please report it with the output of --json";
@@ -36,7 +38,9 @@ pub(super) fn likely_causes(rule: Rule, seen: &Observations) -> &'static [&'stat
         &[SPLIT_BRAIN]
     } else if seen.events.is_empty() && !seen.losses.is_empty() {
         &[DELETION, CLOCK_JUMP, SPLIT_BRAIN]
-    } else {
+    } else if seen.is_redis {
         &[SPLIT_BRAIN, EMPTY_RESTART, DELETION, CLOCK_JUMP]
+    } else {
+        &[SPLIT_BRAIN, DATA_LOSS, DELETION, CLOCK_JUMP]
     }
 }

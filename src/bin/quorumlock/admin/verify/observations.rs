@@ -38,6 +38,9 @@ impl fmt::Display for Event {
 #[derive(Default)]
 pub(super) struct Observations {
     pub(super) node_count: usize,
+    /// The name of each node, in configuration order.
+    pub(super) node_names: Vec<String>,
+    pub(super) is_redis: bool,
     pub(super) grants: u64,
     pub(super) overlaps: u64,
     pub(super) token_order_violations: u64,
@@ -146,8 +149,11 @@ impl Observations {
         let summary = text.split("; ").next().unwrap_or_default();
         let mut description = format!("node {index} ({}): {summary}", status.node);
         if self.node_count > 1 && self.nodes.failing() == 0 {
-            description += "; all nodes vote. On Redis, wait for the longest TTL plus three \
-                            renewal intervals (20 s by default) before you restart the next node";
+            description += "; all nodes vote";
+            if self.is_redis {
+                description += ". Wait for the longest TTL plus three renewal intervals (20 s by \
+                                default) before you restart the next node";
+            }
         }
         let node = Some((status.node.to_string(), state));
         self.events.push(Event { at: now, node, description });

@@ -12,7 +12,7 @@ use quorumlock::Locker;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::observations::Observations;
-use crate::output::failure::note;
+use crate::{output::failure::note, settings::servers::Fleet};
 
 /// A timer of this length that fires as much too late counts as a stall.
 const TICK: Duration = Duration::from_millis(50);
@@ -24,8 +24,14 @@ pub(super) struct Observer {
 
 impl Observer {
     /// Starts the test's clock.
-    pub(super) fn new(locker: &Locker) -> Self {
-        let seen = Observations { node_count: locker.nodes().len(), ..Observations::default() };
+    pub(super) fn new(fleet: &Fleet, locker: &Locker) -> Self {
+        let node_names: Vec<_> = locker.nodes().iter().map(|node| node.node.to_string()).collect();
+        let seen = Observations {
+            node_count: node_names.len(),
+            node_names,
+            is_redis: fleet.is_redis(),
+            ..Observations::default()
+        };
         Self { started: Instant::now(), seen: RefCell::new(seen) }
     }
 

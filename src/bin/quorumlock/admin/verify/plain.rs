@@ -44,7 +44,7 @@ pub(super) async fn verify(fleet: &Fleet, verify: &Verify) -> Result<End, Failur
 
     let mut signals = Signals::listen()?;
     let prefix = scratch_prefix(&first).await;
-    let observer = Observer::new(&first);
+    let observer = Observer::new(fleet, &first);
     let workload = Workload::new(&observer, &prefix, PACE);
     announce(verify.duration);
     let contend = Box::pin(workload.run(&clients, fleet, verify.ttl));

@@ -35,7 +35,8 @@ fn observed(seen: &Observations, end: Duration) -> Vec<(Fault, Range<Duration>)>
             vec![Effect::Stall]
         };
         // The plot has a row for each name.
-        let name = format!("node {} {}", fault.node, fault.state.name());
+        let node = seen.node_names.get(fault.node).map_or("", String::as_str);
+        let name = format!("{node} {}", fault.state.name());
         faults.push((of_all_clients(name, effects, vec![fault.node]), fault.period));
     }
 

@@ -93,7 +93,7 @@ async fn test(fleet: &Fleet, verify: &Verify, admin_client: &Locker) -> Result<E
     let mut signals = Signals::listen()?.with_hangup()?;
 
     // 2. Set up both workloads, so that they report to the same observer.
-    let observer = Rc::new(Observer::new(admin_client));
+    let observer = Rc::new(Observer::new(fleet, admin_client));
     let launcher = InProcess::new(|| builders.borrow_mut().pop().unwrap_or_else(Locker::builder));
     let observed_launcher = Monitor { launcher, observer: Rc::clone(&observer) };
     let workload = Workload::new(&observer, &prefix, PACE);

@@ -140,7 +140,10 @@ fn every_local_wait_is_sync(
 /// A compile-time check that closures and futures need not be `Send`.
 fn every_scope_accepts_local_data(locker: &Locker, guard: &LockGuard, all: &AllGuard) {
     let local = Rc::new(());
-    let work = async || Ok::<_, RunError>(Rc::clone(&local)).map(drop);
+    let work = async || {
+        drop(Rc::clone(&local));
+        Ok::<_, RunError>(())
+    };
     let hourly = || Schedule::every(Duration::from_secs(3_600));
 
     drop(locker.run("a", async |_| work().await));

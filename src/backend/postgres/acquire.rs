@@ -57,6 +57,10 @@ enum Attempt {
 }
 
 /// What an attempt means for the acquisition.
+#[allow(
+    clippy::large_enum_variant,
+    reason = "the large variant is the usual one, and is not stored"
+)]
 enum Verdict {
     Acquired {
         token: u64,

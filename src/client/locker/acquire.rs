@@ -12,9 +12,7 @@ use crate::{
         metrics::Waiting,
         status::{NodeEvents, NodeStatus, StatusReceiver},
     },
-    client::guard::{
-        Guard, GuardContext, LockGuard, fenced_guard::FencedGuard, spans::AcquireSpan,
-    },
+    client::guard::{Guard, LockGuard, fenced_guard::FencedGuard, spans::AcquireSpan},
     runtime::boxed_sync,
     types::{
         AcquireError, Defaults, Drained, LockOptions, LockParams, OptionsError, RawKeyError,

@@ -147,7 +147,7 @@ async fn release_detach_resignation_and_shutdown_are_not_warnings() {
     let (_cluster, locker) = one_client(3).await;
     let warnings = warnings(async {
         locker.acquire("released").await.unwrap().release().await.unwrap();
-        locker.acquire("detached").await.unwrap().detach(SECOND).await.unwrap();
+        let _ticket = locker.acquire("detached").await.unwrap().detach(SECOND).await.unwrap();
         let election = locker.campaign("leader").unwrap();
         election.changed(None).await.unwrap();
         election.resign().await;

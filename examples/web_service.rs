@@ -171,7 +171,7 @@ struct Transfer {
 }
 
 async fn transfer(State(app): State<App>, Json(transfer): Json<Transfer>) -> Result<(), AppError> {
-    let App { locker, pool, tasks } = app;
+    let App { locker, pool, tasks, .. } = app;
     let critical_section = async move {
         locker.run("ledger", async |guard| apply(&pool, transfer, guard.token()).await).await
     };

@@ -162,3 +162,24 @@ async fn waiter_that_never_joined_leaves_no_request() {
     sleep(MS(100)).await;
     assert_eq!(requests(), Some(0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn timeouts_in_the_local_queue_send_no_request() {
+    let model = Model::default();
+    let [holder, waiter] = model.clients().await;
+    let _guard = holder.acquire("x").await.unwrap();
+    let wait = async |limit| {
+        let locker = waiter.with_options(LockOptions::new().wait_timeout(limit));
+        locker.acquire("x").await.unwrap_err()
+    };
+
+    // The first calls take all turns, so the others never reach the store.
+    let crowd = async {
+        sleep(SECOND).await;
+        let before = model.state().calls;
+        join_all([MS(100); 200].map(wait)).await;
+        model.state().calls - before
+    };
+    let (_, calls) = tokio::join!(join_all([SECS(5); 4].map(wait)), crowd);
+    assert!(calls < 50, "{calls}");
+}

@@ -114,6 +114,14 @@ impl Locker {
         params: &LockParams,
     ) -> AcquireError {
         let own = self.backend.abandoned_owners(name);
+        let is_held_locally = self.context.held.contains(name);
+        // Any number of calls can time out in the client's own queue, and their reads would crowd
+        // out other locks.
+        let has_sent_request = refusal.attempt().is_some_and(|attempt| attempt.attempts > 0);
+        if own.is_empty() && (is_held_locally || !has_sent_request) {
+            return refusal;
+        }
+
         let holder = if own.is_empty() {
             // The name is only a detail, so a slow server must not delay the error for long.
             let read = timeout(params.node_timeout, self.backend.holder(name)).await;
@@ -127,7 +135,7 @@ impl Locker {
         };
 
         match holder.as_ref().and_then(describe) {
-            Some(cause) if !self.context.held.contains(name) => refusal.held_because(|| cause),
+            Some(cause) if !is_held_locally => refusal.held_because(|| cause),
             Some(_) | None => refusal,
         }
     }

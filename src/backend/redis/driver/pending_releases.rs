@@ -64,7 +64,6 @@ pub(super) struct PendingReleases {
     /// Indexes the releases that are not in flight by their key.
     unsent: BTreeSet<(Key, OwnerId)>,
     bytes_in_turn: usize,
-    bytes_ahead: usize,
     /// The rejected releases that await a retry, in the order of their rejection.
     to_retry: VecDeque<OwnerId>,
     missed: usize,
@@ -80,7 +79,6 @@ impl PendingReleases {
             to_send: VecDeque::new(),
             unsent: BTreeSet::new(),
             bytes_in_turn: 0,
-            bytes_ahead: 0,
             to_retry: VecDeque::new(),
             missed: 0,
             is_rejecting: false,
@@ -95,11 +93,6 @@ impl PendingReleases {
     /// The size of the releases in flight that [`next`](Self::next) has returned.
     pub(super) fn bytes_in_turn(&self) -> usize {
         self.bytes_in_turn
-    }
-
-    /// The size of the other releases in flight.
-    pub(super) fn bytes_ahead(&self) -> usize {
-        self.bytes_ahead
     }
 
     /// Whether the node has confirmed every release that blocks votes.
@@ -167,7 +160,7 @@ impl PendingReleases {
                 self.unsent.insert((entry.release.key.clone(), owner));
             }
             Progress::SentInTurn => self.bytes_in_turn = self.bytes_in_turn.saturating_add(bytes),
-            Progress::SentAhead => self.bytes_ahead = self.bytes_ahead.saturating_add(bytes),
+            Progress::SentAhead => {}
         }
     }
 
@@ -180,7 +173,7 @@ impl PendingReleases {
                 self.unsent.remove(&(entry.release.key.clone(), owner));
             }
             Progress::SentInTurn => self.bytes_in_turn = self.bytes_in_turn.saturating_sub(bytes),
-            Progress::SentAhead => self.bytes_ahead = self.bytes_ahead.saturating_sub(bytes),
+            Progress::SentAhead => {}
         }
     }
 
@@ -358,7 +351,7 @@ mod tests {
             pending_releases.settle(owner, Ok(Answer::Done));
         }
         assert_eq!(pending_releases.unsent_owners(&key), []);
-        assert_eq!((pending_releases.bytes_in_turn(), pending_releases.bytes_ahead()), (0, 0));
+        assert_eq!(pending_releases.bytes_in_turn(), 0);
     }
 
     #[test]

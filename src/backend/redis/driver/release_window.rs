@@ -7,17 +7,22 @@ use std::time::Duration;
 
 /// Takes half a second at 256 kbit/s.
 const MIN_BYTES: usize = 16 * 1024;
-/// A doubled window doubles the delay, which must remain well below the reply timeout.
+/// A reply within this time is always prompt.
 const PROMPT: Duration = Duration::from_millis(400);
+/// On a distant node, so is a reply that is this much slower than the fastest one.
+const JITTER: Duration = Duration::from_millis(100);
+/// A doubled window doubles the delay, which must remain below the reply timeout.
+const MAX_PROMPT: Duration = Duration::from_millis(800);
 
 #[derive(Debug)]
 pub(super) struct ReleaseWindow {
     bytes: usize,
+    fastest: Duration,
 }
 
 impl Default for ReleaseWindow {
     fn default() -> Self {
-        Self { bytes: MIN_BYTES }
+        Self { bytes: MIN_BYTES, fastest: Duration::MAX }
     }
 }
 
@@ -28,7 +33,9 @@ impl ReleaseWindow {
 
     /// Adapts to a release of `bytes` that has ended after `took`.
     pub(super) fn record(&mut self, bytes: usize, took: Duration, bytes_in_flight: usize) {
-        let adapted = if took <= PROMPT {
+        self.fastest = self.fastest.min(took);
+        let prompt = self.fastest.saturating_add(JITTER).clamp(PROMPT, MAX_PROMPT);
+        let adapted = if took <= prompt {
             self.bytes.saturating_add(bytes)
         } else {
             self.bytes.saturating_sub(bytes)

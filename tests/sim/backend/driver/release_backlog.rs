@@ -122,3 +122,23 @@ async fn lock_is_granted_at_256_kbit_per_second() {
     let locker = connect_in(&process, new_fleet()).await;
     locker.acquire("r").await.unwrap().release().await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn awaited_releases_with_long_names_need_one_round_trip() {
+    let cluster = batching(3);
+    let (process, locker) = process(&cluster).await;
+    let guards = take(&locker, 300, 200).await;
+    set_round_trip(&cluster, &process, 120);
+    assert!(join_all(guards.into_iter().map(LockGuard::release)).await.iter().all(Result::is_ok));
+}
+
+#[tokio::test(start_paused = true)]
+async fn release_window_grows_on_a_very_distant_node() {
+    let cluster = batching(1);
+    let (process, locker) = process(&cluster).await;
+    let guards = take(&locker, 1_000, 36).await;
+    set_round_trip(&cluster, &process, 500);
+    drop(guards);
+    sleep(SECS(3)).await;
+    assert_eq!(pending(&locker), 0);
+}

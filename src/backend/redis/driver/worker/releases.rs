@@ -21,10 +21,6 @@ use crate::{
     types::{Answer, Key, NodeFailure, Outcome, OwnerId, millis},
 };
 
-/// The limit on the releases that bypass the window because their callers wait. It admits about a
-/// thousand short names, and takes 1.2 s at 1 Mbit/s.
-const MAX_AWAITED_BYTES: usize = 144 * 1024;
-
 impl<N: Node> Worker<N> {
     /// Discards the owner's state on this node, and queues its release.
     pub(super) fn release(&mut self, release: Release, reply_to: Option<ReplyTo>) {
@@ -37,7 +33,7 @@ impl<N: Node> Worker<N> {
         // A caller's timeout leaves no time for the window to grow.
         let is_awaited = release.is_awaited;
         self.pending_releases.insert(release, reply_to);
-        if is_awaited && self.has_room_for_awaited_release() {
+        if is_awaited && self.calls.releases() < self.max_releases() {
             self.send_ahead(owner);
         }
         self.send_releases();
@@ -89,11 +85,6 @@ impl<N: Node> Worker<N> {
         self.release_window.has_room(self.pending_releases.bytes_in_turn())
             || self.lifecycle.is_draining()
             || releases < acquires
-    }
-
-    fn has_room_for_awaited_release(&self) -> bool {
-        self.calls.releases() < self.max_releases()
-            && self.pending_releases.bytes_ahead() < MAX_AWAITED_BYTES
     }
 
     /// Reports the duration of a release that has just ended to the window.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use quorumlock::{LockOptions, Locker};
+use quorumlock::{LockGuard, LockOptions, Locker};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -97,5 +97,40 @@ async fn most_urgent_renewal_goes_first_after_a_stall() {
             sleep(SECS(3)).await;
             assert!(!guard.is_lost(), "after {start} ms on {shape:?}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_client_survives_a_stall_at_half_speed() {
+    let (store, locker) = Limited::connect(Shape { commit: MS(400), ..DISTANT }).await;
+    let locker = locker.with_options(LockOptions::new().ttl(3 * TTL));
+    let guards = take(&locker, "held", 450, 8).await;
+    sleep(2 * TTL).await;
+
+    store.disk().stalled_until = Instant::now() + SECS(3);
+    assert_survive_half_speed(&store, &guards, 3 * TTL).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn extensions_and_renewals_do_not_starve_each_other() {
+    let (_store, locker) = Limited::connect(FAR).await;
+    let renewed = take(&locker, "renewed", 20, 8).await;
+    let manual = locker.with_options(LockOptions::new().without_renewal());
+    let extend = async |index: u32| {
+        let mut guard = manual.acquire(&format!("extended{index}")).await.unwrap();
+        loop {
+            guard.extend(TTL).await.unwrap();
+        }
+    };
+    let check = async {
+        for _ in 0..60 {
+            sleep(MS(500)).await;
+            let least = renewed.iter().map(LockGuard::remaining).min();
+            assert!(least > Some(SECS(4)), "{least:?}");
+        }
+    };
+    tokio::select! {
+        _ = join_all((0..60).map(extend)) => unreachable!(),
+        () = check => {}
     }
 }

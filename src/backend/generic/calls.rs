@@ -22,7 +22,7 @@ use super::{
     erased::ErasedStore,
     outage::Evidence,
     retries::Retries,
-    slots::{Slot, Slots},
+    slots::{Order, Slot, Slots},
 };
 use crate::{
     backend::{
@@ -149,7 +149,7 @@ impl Calls {
         max_wait_for_slot: Duration,
         operation: impl Future<Output = Result<T, NodeFailure>> + Send + 'static,
     ) -> Result<T, NodeFailure> {
-        self.run_with_slot_limit(class, max_wait_for_slot, None, operation).await
+        self.run_with_slot_limit(class, Order::Arrival, max_wait_for_slot, None, operation).await
     }
 
     /// Runs an operation once its class has a free slot, for which it waits up to `max_wait_for_slot`.
@@ -159,6 +159,7 @@ impl Calls {
     pub(super) async fn run_with_slot_limit<T: Send + 'static>(
         self: &Arc<Self>,
         class: Class,
+        order: Order,
         max_wait_for_slot: Duration,
         max_time_in_slot: Option<Duration>,
         operation: impl Future<Output = Result<T, NodeFailure>> + Send + 'static,
@@ -176,7 +177,7 @@ impl Calls {
                 biased;
                 // The caller was cancelled before the operation started.
                 () = sender.closed() => return,
-                slot = timeout(max_wait_for_slot, this.slots.take(class, max_wait_for_slot)) => slot,
+                slot = timeout(max_wait_for_slot, this.slots.take(class, order)) => slot,
             };
 
             let operation = pin!(operation);

@@ -9,6 +9,7 @@ use super::{
     calls::{Class, call_timeout},
     lease::Lease,
     session::Session,
+    slots::Order,
 };
 use crate::{
     backend::{
@@ -75,7 +76,7 @@ impl interface::Lease for HeldLock {
             }
 
             let after = self.remaining().min(call_timeout(&params));
-            let request = self.lease.request_extension(params.ttl, after);
+            let request = self.lease.request_extension(params.ttl, Order::Arrival);
             let reply =
                 timeout(after, request).await.unwrap_or(Err(NodeFailure::Timeout { after }));
             if let Err(cause) = &reply {

@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use super::{
     calls::{Class, call_timeout},
     claims::ClaimGuard,
+    slots::Order,
 };
 use crate::{
     backend::{
@@ -32,11 +33,11 @@ pub(super) struct Lease {
 
 impl Lease {
     /// Keeps the lock for at least `ttl`. Returns the time at which the request was sent, or `None`
-    /// if the lock is lost. The request waits up to `max_wait_for_slot`, and the most urgent goes first.
+    /// if the lock is lost.
     pub(super) async fn request_extension(
         &self,
         ttl: Duration,
-        max_wait_for_slot: Duration,
+        order: Order,
     ) -> Result<Option<Moment>, NodeFailure> {
         let tracked = Arc::clone(&self.claim.0);
         // A later release must be retried for as long as the extended entry can last.
@@ -64,10 +65,11 @@ impl Lease {
             }
         };
 
-        // A slow renewal frees its slot for other locks.
+        // Wait for a slot for as long as the lease is valid. A slow renewal frees its slot for other locks.
+        let max_wait_for_slot = self.remaining();
         let max_time_in_slot = Some(slow_after);
         let written = calls
-            .run_with_slot_limit(Class::Renewal, max_wait_for_slot, max_time_in_slot, renew)
+            .run_with_slot_limit(Class::Renewal, order, max_wait_for_slot, max_time_in_slot, renew)
             .await?;
         Ok(written.map(|written| written.sent))
     }
@@ -100,20 +102,22 @@ impl Renewable for Lease {
         let tracked = &self.claim.0;
         let node = tracked.node();
         let request = async {
-            self.request_extension(self.params.ttl, self.remaining()).await.inspect_err(|cause| {
-                tracing::debug!(
-                    %node,
-                    lock = tracked.name(),
-                    %cause,
-                    remaining = ?self.remaining(),
-                    "renewal failed"
-                );
-                // Without a reply, wake the monitor, because a store may reconnect only when it is
-                // probed. A refusal, such as a rate limit, shows that it is still connected.
-                if cause.may_have_run() {
-                    tracked.claims.calls.renewal_failed.notify_waiters();
-                }
-            })
+            self.request_extension(self.params.ttl, Order::Expiry(self.remaining()))
+                .await
+                .inspect_err(|cause| {
+                    tracing::debug!(
+                        %node,
+                        lock = tracked.name(),
+                        %cause,
+                        remaining = ?self.remaining(),
+                        "renewal failed"
+                    );
+                    // Without a reply, wake the monitor, because a store may reconnect only when it is
+                    // probed. A refusal, such as a rate limit, shows that it is still connected.
+                    if cause.may_have_run() {
+                        tracked.claims.calls.renewal_failed.notify_waiters();
+                    }
+                })
         };
 
         let was_at_risk = self.loss().is_at_risk();

@@ -73,7 +73,10 @@ pub(super) struct Shares {
     /// The slots that are not part of a minimum.
     shared: usize,
     own_renewals: usize,
-    borrowed: usize,
+    /// The most slots that the store has shown it can serve beyond `own_renewals`.
+    earned: usize,
+    /// Whether a slow or failed renewal keeps later ones from using those slots.
+    is_suspended: bool,
     max_borrowed: usize,
     /// The fastest write since the store was last idle.
     fastest_write: Duration,
@@ -95,7 +98,8 @@ impl Shares {
             yielding: maximum.div_ceil(8),
             shared: own_renewals.saturating_add(spare),
             own_renewals,
-            borrowed: 0,
+            earned: 0,
+            is_suspended: false,
             max_borrowed,
             fastest_write: Duration::MAX,
         }
@@ -103,7 +107,7 @@ impl Shares {
 
     /// How many slots renewals may use in addition to their own.
     pub(super) fn borrowed(&self) -> usize {
-        self.borrowed
+        if self.is_suspended { 0 } else { self.earned }
     }
 
     /// Whether another operation of `class` may start beside those that are `running`.
@@ -120,7 +124,7 @@ impl Shares {
         let must_yield = |running| has_queued_renewals && running >= self.yielding;
         match class {
             Class::Renewal => {
-                let limit = self.own_renewals.saturating_add(self.borrowed);
+                let limit = self.own_renewals.saturating_add(self.borrowed());
                 running.renewal < limit && has_shared_slot
             }
             Class::Holder => has_slot(running.holder),
@@ -150,17 +154,24 @@ impl Shares {
         }
 
         // The store has served about `ahead` renewals within `latency`.
-        let target = self.fastest_write.saturating_mul(TARGET_WRITES).min(TARGET_LATENCY);
-        let served = target.saturating_mul(u32::try_from(ahead).unwrap_or(u32::MAX));
-        let capacity = served.as_micros().checked_div(latency.as_micros()).unwrap_or(0);
-        let capacity = usize::try_from(capacity).unwrap_or(usize::MAX);
-        let spare = capacity.saturating_sub(self.own_renewals).min(self.max_borrowed);
-        self.borrowed = self.borrowed.max(spare);
+        let spare_within = |time: Duration| {
+            let served = time.saturating_mul(u32::try_from(ahead).unwrap_or(u32::MAX));
+            let capacity = served.as_micros().checked_div(latency.as_micros()).unwrap_or(0);
+            usize::try_from(capacity).unwrap_or(usize::MAX).saturating_sub(self.own_renewals)
+        };
+        let target = self.fastest_write.saturating_mul(TARGET_WRITES);
+        let is_parallel = spare_within(target) > 0;
+        let spare = spare_within(target.min(TARGET_LATENCY)).min(self.max_borrowed);
+
+        // The client's locks may depend on the earned slots, even if the store is now too slow to
+        // earn them again.
+        self.earned = self.earned.max(spare);
+        self.is_suspended &= !is_parallel;
     }
 
-    /// Limits renewals to their own slots, because the store is slow or failing.
+    /// Limits renewals to their own slots, until the store serves them together again.
     pub(super) fn stop_borrowing(&mut self) {
-        self.borrowed = 0;
+        self.is_suspended = true;
     }
 }
 
@@ -189,10 +200,12 @@ mod tests {
             assert_eq!(shares.borrowed(), borrowed, "behind {ahead} in {latency} ms");
         }
 
-        // The store has moved further away.
-        shares.write_succeeded(MS(500), &PerClass { renewal: 1, ..PerClass::default() });
-        shares.renewal_succeeded(7, MS(500));
-        assert_eq!(shares.borrowed(), 6);
+        // Borrowing resumes on a store that has moved further away, but not on one with a single writer.
+        shares.write_succeeded(MS(900), &PerClass { renewal: 1, ..PerClass::default() });
+        shares.renewal_succeeded(2, MS(1_800));
+        assert_eq!(shares.borrowed(), 0);
+        shares.renewal_succeeded(7, MS(900));
+        assert_eq!(shares.borrowed(), 18);
     }
 
     proptest! {

@@ -12,6 +12,15 @@ use crate::{
     runtime::{Clock, Moment, Mutex},
 };
 
+/// How an operation is ordered among the queued ones of its class.
+#[derive(Clone, Copy)]
+pub(super) enum Order {
+    /// Behind all of them. A caller's extensions therefore cannot starve renewals, or be starved.
+    Arrival,
+    /// By the expiry of its lock, which is this far away.
+    Expiry(Duration),
+}
+
 /// A place in the queue of a class. The smallest one starts first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Position {
@@ -65,10 +74,13 @@ impl Slots {
         shares.write_succeeded(latency, running);
     }
 
-    /// Waits for a slot, which a renewal needs within `time_left`. Cancel safe.
-    pub(super) async fn take(&self, class: Class, time_left: Duration) -> Slot<'_> {
+    /// Waits for a slot. Cancel safe.
+    pub(super) async fn take(&self, class: Class, order: Order) -> Slot<'_> {
         let now = self.clock.now();
-        let deadline = (class == Class::Renewal).then(|| now.plus(time_left));
+        let deadline = match order {
+            Order::Arrival => None,
+            Order::Expiry(remaining) => Some(now.plus(remaining)),
+        };
         let (sender, receiver) = oneshot::channel();
         let position = self.state.lock().enqueue(class, deadline, sender);
 
@@ -87,6 +99,8 @@ impl State {
         deadline: Option<Moment>,
         start: oneshot::Sender<usize>,
     ) -> Position {
+        let last = self.queues.of(class).last_key_value();
+        let deadline = deadline.or(last.and_then(|(last, _)| last.deadline));
         let position = Position { deadline, arrival: self.arrivals };
         self.arrivals = self.arrivals.wrapping_add(1);
         self.queues.of(class).insert(position, start);

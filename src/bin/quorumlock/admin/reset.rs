@@ -29,10 +29,10 @@ pub(crate) async fn reset(new: &Fleet, reset: Reset) -> Result<End, Failure> {
 
     for (node, cause) in plan.unreachable() {
         note(&format!(
-            "old node {node} is unreachable ({cause}); its job records cannot be copied"
+            "old node {node} is unreachable or unusable ({cause}); its job records cannot be copied"
         ));
     }
-    if !reset.yes && !confirm("all clients and all unreachable old nodes are stopped")? {
+    if !reset.yes && !confirm("all clients and all unreachable old masters are stopped")? {
         return Ok(End::Exited(1));
     }
 

@@ -110,7 +110,7 @@ pub(crate) struct Reset {
     /// Config file of the old nodes, if they need other settings
     #[arg(long, value_name = "FILE", conflicts_with = "from")]
     pub(crate) from_config: Option<PathBuf>,
-    /// Confirm that all clients and all unreachable old nodes are stopped
+    /// Confirm that all clients and all unreachable old masters are stopped
     #[arg(short, long)]
     pub(crate) yes: bool,
 }

@@ -24,7 +24,7 @@ use futures::{FutureExt, future::join_all};
 use tokio::time::sleep;
 
 use self::{
-    plan::{Survey, Surveyed, watched_marker},
+    plan::{Survey, Surveyed, is_mistaken_replica, watched_marker},
     server::{Entry, Server, failed},
 };
 use crate::{
@@ -32,7 +32,7 @@ use crate::{
         interface::RecordKind,
         redis::{
             admission::{
-                Fleet, V1_MAX_TTL_MS,
+                Fleet, Refusal, V1_MAX_TTL_MS,
                 reset_record::{RETIRED_FOR, SUSPENDED_WITH, advice},
             },
             protocol::{MarkState, Marker, Node},
@@ -42,6 +42,9 @@ use crate::{
     runtime::Clock,
     types::{ConnectError, NodeFailure, NodeName, OwnerId, Record, millis},
 };
+
+/// The cause that is reported for a replica in the old list.
+const REPLICA: &str = "it is a replica; do not promote it while any client has the old list";
 
 /// The error returned when a fleet cannot be reset. The reset can be repeated once the cause is fixed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -142,6 +145,9 @@ impl FleetReset {
     }
 
     /// Returns the old nodes that could not be reached, each with the cause. They must be stopped.
+    ///
+    /// This includes replicas that the old list names by mistake. They can keep running, but must not be
+    /// promoted while any client has the old list.
     #[must_use]
     pub fn unreachable(&self) -> &[(NodeName, String)] {
         &self.survey.unreachable
@@ -160,7 +166,7 @@ impl FleetReset {
     /// Waits for old locks to expire, copies the job records and admits the new nodes. Returns the
     /// number of records.
     ///
-    /// **All clients and all [`unreachable`](Self::unreachable) nodes must be stopped.**
+    /// **All clients and all [`unreachable`](Self::unreachable) masters must be stopped.**
     ///
     /// # Errors
     ///
@@ -283,13 +289,14 @@ async fn replace_markers(
 /// Inspects the new nodes and then the old ones. Returns their connections and their state, in the same
 /// order.
 ///
-/// Fails if any node has a lock. An old node may be unreachable, but a new one may not.
+/// Fails if any node has a lock. An old node may be unreachable or a replica, but a new one may not.
 async fn survey<'a>(
     old: &'a NodeList,
     new: &'a NodeList,
 ) -> Result<(Vec<Server<'a>>, Survey), ResetError> {
     let mut servers = Vec::new();
     let mut survey = Survey::default();
+    let mut replica = None;
     for (list, is_new) in [(new, true), (old, false)] {
         let connections = list.nodes.iter().map(|node| Server::connect(node, &list.fleet.keys));
         for (node, connected) in list.nodes.iter().zip(join_all(connections).await) {
@@ -302,7 +309,15 @@ async fn survey<'a>(
                 Err(cause) => return Err(failed(node, cause).into()),
             };
 
-            let info = server.inspect().await?;
+            // Like an unreachable node, a replica cannot be marked, and may have granted locks earlier.
+            let info = server.inspect_unchecked().await?;
+            if !is_new && is_mistaken_replica(node.name(), &info) {
+                survey.unreachable.push((node.name().clone(), REPLICA.to_owned()));
+                replica = Some(node);
+                continue;
+            }
+
+            let info = server.check(info)?;
             if is_new {
                 check_distinct(&info.run_id, &survey.nodes).map_err(|why| failed(node, why))?;
             }
@@ -316,7 +331,13 @@ async fn survey<'a>(
             servers.push(server);
         }
     }
-    Ok((servers, survey))
+
+    // If the old list leads only to replicas, its fleet may be running on their masters.
+    let has_old_master = survey.nodes.iter().any(|node| !node.is_new);
+    match replica {
+        Some(node) if !has_old_master => Err(failed(node, Refusal::Replica).into()),
+        Some(_) | None => Ok((servers, survey)),
+    }
 }
 
 /// Fails if the server with this `run_id` is among `others`. Under two names, it would have two votes.

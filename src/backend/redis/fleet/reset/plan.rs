@@ -37,12 +37,21 @@ pub(super) struct Surveyed {
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     pub(super) nodes: Vec<Surveyed>,
-    /// The old nodes that could not be reached, and why.
+    /// The old nodes that could not be reached or are [replicas](is_mistaken_replica), and why.
     pub(super) unreachable: Vec<(NodeName, String)>,
 }
 
 pub(super) fn marker(info: &Inspection) -> Option<Marker> {
     info.marker.as_deref().and_then(Marker::parse)
+}
+
+/// Whether the server is a replica that shows no sign of having been the node `name`. A demoted node has
+/// its own marker, and so does the master that took its place.
+pub(super) fn is_mistaken_replica(name: &NodeName, info: &Inspection) -> bool {
+    // `max` is only set if the keys were read.
+    let is_read_replica = !info.is_master && info.max.is_some();
+    let may_be_own = |marker: Marker| marker.node == *name;
+    is_read_replica && !marker(info).is_some_and(may_be_own)
 }
 
 /// Returns a marker under which any grant leaves a trace, or `None` if the node is not admitted.

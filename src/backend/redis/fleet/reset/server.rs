@@ -69,9 +69,17 @@ impl<'a, N: Node + Admin> Server<'a, N> {
             .map_err(|cause| failed(self.node, cause))
     }
 
+    /// Inspects the server, and fails unless it can be used as a node.
     pub(crate) async fn inspect(&self) -> Result<Inspection, Failed> {
+        self.check(self.inspect_unchecked().await?)
+    }
+
+    pub(super) async fn inspect_unchecked(&self) -> Result<Inspection, Failed> {
         let scope = InspectionScope { durability: false, scripts: false };
-        let info = self.request(self.link.look(self.keys, scope, TIMEOUT)).await?;
+        self.request(self.link.look(self.keys, scope, TIMEOUT)).await
+    }
+
+    pub(super) fn check(&self, info: Inspection) -> Result<Inspection, Failed> {
         check_server(&info, self.keys).map_err(|refusal| failed(self.node, refusal))?;
         if info.is_loading {
             return Err(failed(self.node, "it is still loading its data"));

@@ -22,6 +22,8 @@ pub(super) const CLOSED: &str = "the connection was closed";
 /// twemproxy closes the connection when it receives a command that it does not support, such as `INFO`.
 pub(super) const CLOSED_IN_HANDSHAKE: &str = "the connection was closed during the handshake; the address may lead to \
     an unsupported proxy, such as twemproxy, or to a proxy whose server is down";
+const MISSING_PASSWORD: &str =
+    "the server requires a password (NOAUTH); add it to the URL, as in redis://:password@host";
 
 /// Decodes a reply, and verifies that it belongs to this operation.
 ///
@@ -212,6 +214,9 @@ pub(super) fn not_connected(
         ErrorKind::Protocol if details == "Expected string." => unreachable(CLOSED_IN_HANDSHAKE),
         ErrorKind::Protocol | ErrorKind::Parse => {
             unfit("not a Redis or Valkey server: its reply is not valid RESP".to_owned())
+        }
+        _ if sent.is_none() && ErrorCode::of(details) == Some(ErrorCode::NoAuth) => {
+            unfit(MISSING_PASSWORD.to_owned())
         }
         ErrorKind::Auth | ErrorKind::Config | ErrorKind::Url => {
             unfit(without_password(details, sent))

@@ -18,6 +18,9 @@ use crate::{
     types::{NodeFailure, NodeName},
 };
 
+/// The reason of [`NodeState::loading`].
+const LOADING: &str = "the server is loading its data";
+
 /// The state of a node as seen by this client.
 ///
 /// Only nodes in the [`Voting`](Self::Voting) state can grant locks.
@@ -39,7 +42,7 @@ pub enum NodeState {
     /// would have expired.
     Quarantined {
         /// When the quarantine ends. `None` if that depends on other nodes, or if the client cannot
-        /// currently inspect or write to the node.
+        /// currently inspect or write to the node, for example while a Redis server loads its data.
         until: Option<Instant>,
         /// The reason for the quarantine.
         why: String,
@@ -79,6 +82,27 @@ pub enum NodeState {
 }
 
 impl NodeState {
+    /// Returns the state of a Redis server that is loading its data. Callers wait for it as for
+    /// [`Joining`](Self::Joining), which cannot carry a reason.
+    pub(crate) fn loading() -> Self {
+        Self::Quarantined { until: None, why: LOADING.to_owned() }
+    }
+
+    /// Returns the state of an unused Redis node whose list has no usable quorum.
+    pub(crate) fn awaiting_quorum() -> Self {
+        let why = "it is unused, and stays so until a majority of the listed nodes is usable";
+        Self::Quarantined { until: None, why: why.to_owned() }
+    }
+
+    pub(crate) fn is_loading(&self) -> bool {
+        matches!(self, Self::Quarantined { until: None, why } if why == LOADING)
+    }
+
+    /// Whether the node is connected, but no inspection has been completed.
+    pub(crate) fn is_joining(&self) -> bool {
+        *self == Self::Joining || self.is_loading()
+    }
+
     /// Returns the reason this state rejects a request, if any.
     ///
     /// Only grants require admission. Any node can confirm that an existing key still belongs to
@@ -102,6 +126,10 @@ impl NodeState {
         let unreachable = |cause: &str| NodeFailure::Unreachable { cause: cause.to_owned() };
         match self {
             Self::Voting => None,
+            // `wait_until_ready` does not outlast loading, so the advice for a quarantine does not apply.
+            Self::Quarantined { why, .. } if self.is_loading() => {
+                Some(NodeFailure::NotAdmitted { why: why.clone() })
+            }
             Self::Quarantined { .. } | Self::Refused { .. } | Self::Unwritable { .. } => {
                 Some(NodeFailure::NotAdmitted { why: self.to_string() })
             }

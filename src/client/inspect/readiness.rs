@@ -33,6 +33,7 @@ impl Readiness {
         match node.state {
             NodeState::Voting => Self::Ready,
             NodeState::Connecting | NodeState::Joining | NodeState::CatchingUp => Self::Joining,
+            NodeState::Quarantined { .. } if node.state.is_loading() => Self::Joining,
             NodeState::Quarantined { until: Some(until), .. } => Self::QuarantinedUntil(until),
             NodeState::Quarantined { until: None, .. }
             | NodeState::Refused { .. }

@@ -45,7 +45,7 @@ impl Fleet {
         let is_waiting = stored.as_ref().is_some_and(|stored| stored.state == MarkState::Waiting);
         match self.verdict(index, view, at) {
             Verdict::Refused(refusal) => Err(refusal),
-            Verdict::Unknown => Ok(None),
+            Verdict::Unknown | Verdict::Loading | Verdict::AwaitQuorum => Ok(None),
             Verdict::Write(marker) if is_waiting && marker.state == MarkState::Admitted => {
                 Ok(stored)
             }

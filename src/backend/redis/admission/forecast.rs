@@ -34,7 +34,9 @@ impl Fleet {
             match self.outlook(other, view, at) {
                 Outlook::Unused(_) => {}
                 // The other node has yet to be inspected, and may still turn out to be used.
-                Outlook::Decided(NodeState::Joining) if !is_unreachable => awaits_inspection = true,
+                Outlook::Decided(state) if state.is_joining() && !is_unreachable => {
+                    awaits_inspection = true
+                }
                 // The other node is used or unavailable, so this one may be empty because it lost its locks.
                 Outlook::Decided(_) => return self.data_loss_forecast(index, view, observed),
             }
@@ -61,6 +63,8 @@ impl Fleet {
             Verdict::Refused(refusal) => {
                 return Outlook::Decided(NodeState::Refused { why: refusal.to_string() });
             }
+            Verdict::Loading => return Outlook::Decided(NodeState::loading()),
+            Verdict::AwaitQuorum => return Outlook::Decided(NodeState::awaiting_quorum()),
             Verdict::Unknown => None,
             Verdict::Write(marker) => Some(*marker),
             Verdict::Vote | Verdict::Wait { .. } | Verdict::InspectOthers { .. } => {

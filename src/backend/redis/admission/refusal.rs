@@ -8,7 +8,7 @@ use crate::{
     backend::redis::protocol::{
         FleetKeys, Inspection, Marker, Server, server_info::MIN_REDIS_VERSION,
     },
-    types::NodeName,
+    types::{NodeName, quorum},
 };
 
 /// Why a server cannot be a node.
@@ -18,7 +18,7 @@ pub(crate) enum Refusal {
     OtherServer(String),
     #[error("{server} is too old; upgrade to Redis 6.0 or later")]
     TooOld { server: Server },
-    #[error("it is a replica; use the address of its master")]
+    #[error("it is a replica; use the address of its master, and list each master once")]
     Replica,
     #[error("it is a node of a cluster; use a single redis-cluster:// URL")]
     Cluster,
@@ -27,7 +27,7 @@ pub(crate) enum Refusal {
     #[error("it is the same server as {0}")]
     SameServer(NodeName),
     #[error(
-        "it belongs to a different node list ({0}); use that list, or stop all its clients and change it with `quorumlock fleet reset`"
+        "it belongs to a different node list ({0}); use that list, or stop all its clients and change it with `quorumlock fleet reset --nodes NEW_URLS --from OLD_URLS`"
     )]
     OtherMembers(String),
     #[error("it was retired by a fleet reset; {}", advice(.0.as_deref()))]
@@ -91,6 +91,16 @@ impl Fleet {
             return Err(Refusal::NoNumber(self.keys.max.as_str().to_owned()));
         }
         self.check_marker(index, view, observed)
+    }
+
+    /// Whether a quorum of the servers is reachable and can be used as nodes.
+    pub(super) fn has_usable_quorum(&self, view: &FleetView) -> bool {
+        let is_usable = |index: &usize| {
+            view.reachable(*index).is_some_and(|observed| {
+                !observed.info.is_loading && self.check(*index, view, observed).is_ok()
+            })
+        };
+        (0..self.names.len()).filter(is_usable).count() >= quorum(self.names.len())
     }
 
     /// Records the nodes that a reset has taken from this fleet or returned to it.

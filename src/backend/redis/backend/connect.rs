@@ -68,8 +68,7 @@ pub(crate) async fn wait_for_quorum(
     let mut events = NodeEvents::new(nodes.iter().copied());
 
     loop {
-        let (observed, causes): (Vec<_>, Vec<_>) =
-            nodes.iter().map(|node| node.status_and_cause()).unzip();
+        let (observed, causes): (Vec<_>, Vec<_>) = nodes.iter().map(|node| observe(node)).unzip();
         // An unfit node fails the call here, unless it is a replica, whose error is deferred.
         let replica_error = check_fitness(&observed, &causes)?;
 
@@ -97,6 +96,15 @@ pub(crate) async fn wait_for_quorum(
             return check_connected(observed, wait.started, limit);
         }
     }
+}
+
+/// Returns a node's status and its cause. A server that is loading its data counts as joining.
+fn observe(node: &StatusReceiver) -> (NodeStatus, Option<Transient>) {
+    let (mut status, cause) = node.status_and_cause();
+    if status.state.is_loading() {
+        status.state = NodeState::Joining;
+    }
+    (status, cause)
 }
 
 /// Waits for a node's state to change. Returns `false` if `deadline` comes first, or the drivers stop.

@@ -16,6 +16,8 @@ pub(super) enum Phase {
     Uninspected,
     /// The node rejected the latest step. Only an inspection leads to the next one.
     Rejected(NodeState),
+    /// The node is unused, and too few of the others are usable.
+    AwaitingQuorum(NodeState),
     /// The node is joining, quarantined or refused.
     Excluded {
         state: NodeState,
@@ -44,7 +46,9 @@ impl Phase {
     pub(super) fn node_state(&self) -> &NodeState {
         match self {
             Self::Uninspected => &NodeState::Joining,
-            Self::Rejected(state) | Self::Excluded { state, .. } => state,
+            Self::Rejected(state) | Self::AwaitingQuorum(state) | Self::Excluded { state, .. } => {
+                state
+            }
             Self::Rechecking | Self::Voting { .. } => &NodeState::Voting,
         }
     }

@@ -188,7 +188,8 @@ impl Wait {
 
 fn cause_of_overrun(locker: &Locker) -> String {
     let nodes = locker.nodes();
-    if nodes.iter().any(|node| matches!(node.state, NodeState::Quarantined { .. })) {
+    if nodes.iter().any(|node| matches!(node.state, NodeState::Quarantined { until: Some(_), .. }))
+    {
         return YOUNG_SERVER.to_owned();
     }
 
@@ -293,13 +294,17 @@ pub(crate) fn no_quorum(locker: &Locker, name: &str, nodes: &str) -> Failure {
 /// Lets distant servers that are already replying finish their handshake after a short connect timeout.
 async fn finish_handshake(locker: &Locker) {
     let mut events = locker.node_events();
-    let is_joining = || locker.nodes().iter().any(|node| node.state == NodeState::Joining);
     let finished = async {
-        while !locker.is_ready() && is_joining() {
+        while !locker.is_ready() && locker.nodes().iter().any(is_joining) {
             events.next().await;
         }
     };
     timeout(MAX_CONNECT_TIMEOUT.saturating_sub(MIN_CONNECT_TIMEOUT), finished).await.ok();
+}
+
+/// Whether the node is being inspected, which lasts until the server has loaded its data.
+fn is_joining(node: &NodeStatus) -> bool {
+    node.state == NodeState::Joining || node.state.to_string().ends_with("is loading its data")
 }
 
 /// The state of each node, for a message.

@@ -2,6 +2,7 @@
 
 mod bootstrap;
 mod eviction_count;
+mod lone_node;
 mod quarantine;
 mod short_programs;
 mod young_server;

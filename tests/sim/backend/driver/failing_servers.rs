@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quorumlock::{
-    Locker, LockerBuilder,
+    Locker, LockerBuilder, RunError,
     sim::{LinkFaults, SimCluster},
 };
 use tokio::time::{sleep, timeout};
@@ -116,6 +116,51 @@ async fn waiter_on_a_full_server_ends_on_time_with_the_cause() {
     set_error(&cluster, Some(OOM));
     let error = timeout(SECS(601), locker.acquire("r")).await.unwrap().unwrap_err();
     assert!(error.to_string().contains(OOM), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn loading_server_is_named_in_errors_and_states() {
+    for (nodes, has_pending_release) in [(1, false), (1, true), (3, false)] {
+        let cluster = cluster(nodes, 0);
+        let client = cluster.client();
+        let locker = connect_in(&client, with_ttl(SECS(60)).wait(SECS(8))).await;
+        let guard = locker.acquire("held").await.unwrap();
+        set_error(&cluster, Some(LOADING));
+        let _guard = (!has_pending_release).then_some(guard);
+        (0..nodes).for_each(|node| client.reset_link(node));
+        let observer = Locker::builder().sim(&cluster).inspect_only().connect_lazy().unwrap();
+
+        for message in [
+            locker.acquire("r").await.unwrap_err().to_string(),
+            locker.try_acquire("r").await.unwrap_err().to_string(),
+            locker.wait_until_ready().await.unwrap_err().to_string(),
+            locker.nodes()[0].state.to_string(),
+            observer.nodes()[0].state.to_string(),
+        ] {
+            assert!(message.contains("is loading its data"), "{nodes} nodes: {message}");
+            assert!(!message.contains("wait_until_ready"), "{message}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn connect_and_jobs_wait_for_a_loading_server() {
+    let cluster = cluster(1, 0);
+    let load_for = async |duration| {
+        set_error(&cluster, Some(LOADING));
+        sleep(duration).await;
+        set_error(&cluster, None);
+    };
+    let client = cluster.client();
+    let ((), locker) = tokio::join!(load_for(SECS(3)), connect_in(&client, new_fleet()));
+    assert!(locker.is_ready());
+
+    let run_job = async {
+        client.reset_link(0);
+        sleep(MS(500)).await;
+        locker.once("job", SECS(60), async |_| Ok::<_, RunError>(())).await
+    };
+    tokio::join!(load_for(SECS(1)), run_job).1.unwrap();
 }
 
 // After a reconnection, a renewal needs an inspection.

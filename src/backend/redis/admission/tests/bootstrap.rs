@@ -72,6 +72,36 @@ fn used_or_unreachable_node_prevents_bootstrap() {
 }
 
 #[test]
+fn first_marker_awaits_a_usable_quorum() {
+    type Change = fn(&mut Inspection);
+    let changes: [(&str, Change); 5] = [
+        ("replica", |info| info.is_master = false),
+        ("Cluster node", |info| info.is_cluster = true),
+        ("loading", |info| info.is_loading = true),
+        ("alias", |info| info.run_id = "run 0".to_owned()),
+        ("another list", |info| info.marker = Some(Case::fresh(2).marker(1).to_string())),
+    ];
+    for (what, change) in changes {
+        let mut case = Case::fresh(3);
+        case.change(1, MS(0), change);
+        assert_eq!(case.written(0, MS(0)).max_ttl_ms, 0, "{what}");
+        case.view.nodes[2] = None;
+        assert_eq!(case.verdict(0, MS(0)), Verdict::Unknown, "{what}");
+        case.away(2);
+        assert_eq!(case.verdict(0, WAIT), Verdict::AwaitQuorum, "{what}");
+    }
+}
+
+#[test]
+fn waiting_marker_on_another_node_ends_the_wait_for_a_quorum() {
+    let mut case = Case::fresh(5);
+    (2..5).for_each(|index| case.away(index));
+    assert_eq!(case.verdict(0, MS(0)), Verdict::AwaitQuorum);
+    case.mark(1, MS(0), &Marker { state: MarkState::Waiting, ..case.marker(1) });
+    assert_eq!(case.written(0, MS(0)).state, MarkState::Waiting);
+}
+
+#[test]
 fn process_that_lost_its_marker_is_quarantined() {
     let mut case = Case::fresh(3);
     case.change(0, MS(0), |info| info.had_marker = true);

@@ -35,9 +35,10 @@ impl<N: Node> Worker<N> {
             }
         }
 
-        // A missing ACL permission can cause both states, and only the refusal names it.
+        // A missing ACL permission or a loading server also keeps releases pending, and only the
+        // admission state names that cause.
         let is_refused = matches!(node_state, NodeState::Refused { .. });
-        if is_refused || self.pending_releases.caught_up() {
+        if is_refused || node_state.is_loading() || self.pending_releases.caught_up() {
             node_state.clone()
         } else {
             NodeState::CatchingUp

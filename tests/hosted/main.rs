@@ -46,6 +46,7 @@ mod failover;
 mod full_memory;
 #[cfg(all(feature = "cli", target_os = "linux", target_env = "gnu"))]
 mod messages;
+mod mistakes;
 mod passwords;
 mod proxies;
 mod serverless;

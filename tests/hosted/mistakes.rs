@@ -1,0 +1,197 @@
+//! Makes each common mistake, follows the message's advice literally, and checks that a lock is granted.
+
+use std::time::Duration;
+
+use quorumlock::{Locker, LockerBuilder, ResetError};
+use tokio::time::{advance, pause, resume, sleep};
+
+use crate::{
+    common::{SHORT_TIMEOUT, form_cluster},
+    support::{
+        Server, eventually,
+        futures::eventually_async,
+        timing::{LIMIT, SECOND, assert_meets_deadline},
+    },
+};
+
+const MARKER: &str = "quorumlock:marker";
+
+/// Unlike `new_fleet()`, these settings do not take over the nodes of another list.
+fn settings() -> LockerBuilder {
+    Locker::builder().node_timeout(SECOND).connect_timeout(LIMIT).wait(LIMIT)
+}
+
+fn urls(urls: &str) -> LockerBuilder {
+    settings().urls(urls)
+}
+
+fn list(servers: &[&Server]) -> String {
+    servers.iter().map(|server| server.url()).collect::<Vec<_>>().join(",")
+}
+
+async fn lock(builder: LockerBuilder) -> Result<(), String> {
+    let locker = builder.connect().await.map_err(|error| error.to_string())?;
+    let guard = locker.acquire("r").await.map_err(|error| error.to_string())?;
+    guard.release().await.unwrap();
+    locker.shutdown().await;
+    Ok(())
+}
+
+/// Checks that the `mistaken` settings fail with `advice`. On a stalled machine, the first attempts can
+/// time out before they find the cause.
+async fn assert_advises(mistaken: impl Fn() -> LockerBuilder, advice: &str) {
+    assert_meets_deadline(async || {
+        let message = lock(mistaken().connect_timeout(SHORT_TIMEOUT)).await.unwrap_err();
+        if message.contains(advice) { Ok(()) } else { Err(message) }
+    })
+    .await;
+}
+
+/// Checks rows of a mistaken URL, the advice for it, and the URL that follows this advice.
+async fn assert_advice_works(rows: &[(String, &str, String)]) {
+    for (mistaken, advice, corrected) in rows {
+        assert_advises(|| urls(mistaken), advice).await;
+        assert_eq!(lock(urls(corrected)).await, Ok(()), "after {mistaken}");
+    }
+}
+
+fn replica_of(master: &Server) -> Server {
+    let replica = Server::with_args(&["--replicaof", "127.0.0.1", &master.port().to_string()]);
+    eventually("replication", LIMIT, || replica.info("replication")["master_link_status"] == "up");
+    replica
+}
+
+fn master_with_replicas() -> [Server; 3] {
+    let master = Server::with_args(&["--repl-diskless-sync-delay", "0"]);
+    let [first, second] = [replica_of(&master), replica_of(&master)];
+    [master, first, second]
+}
+
+#[tokio::test]
+async fn replicas_are_listed() {
+    let [master, first, second] = &master_with_replicas();
+    assert_advice_works(&[
+        (list(&[master, first, second]), "list each master once", master.url()),
+        (first.url(), "use the address of its master", master.url()),
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn most_listed_nodes_are_unusable() {
+    let stopped = [Server::start(), Server::start()];
+    let protected = [(); 2].map(|()| Server::with_args(&["--requirepass", "secret"]));
+    stopped.iter().for_each(Server::kill);
+
+    for ([first, second], cause) in [(&stopped, "Connection refused"), (&protected, "password")] {
+        let server = Server::start();
+        assert_advice_works(&[(list(&[&server, first, second]), cause, server.url())]).await;
+    }
+}
+
+#[tokio::test]
+async fn password_is_missing_or_lacks_its_colon() {
+    let server = Server::with_args(&["--requirepass", "secret"]);
+    let url = |credentials: &str| format!("redis://{credentials}{}", server.addr());
+    assert_advice_works(&[
+        (url(""), "redis://:password@host", url(":secret@")),
+        (url("secret@"), "redis://:password@host", url(":secret@")),
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn sentinel_is_misaddressed() {
+    let master = Server::start();
+    let sentinel =
+        Server::sentinel(&format!("sentinel monitor main 127.0.0.1 {} 1\n", master.port()));
+    let url =
+        |name: &str| format!("redis-sentinel://{}?sentinelServiceName={name}", sentinel.addr());
+    assert_advice_works(&[
+        (sentinel.url(), "use redis-sentinel://host:port?sentinelServiceName=", url("main")),
+        (url("mymaster"), "set sentinelServiceName to a name from SENTINEL MASTERS", url("main")),
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn cluster_is_misaddressed() {
+    let server = Server::with_args(&["--cluster-enabled", "yes"]);
+    form_cluster(&server);
+    let url = format!("redis-cluster://{}", server.addr());
+    let alias = format!("localhost:{}", server.port());
+    assert_advice_works(&[
+        (server.url(), "use a single redis-cluster:// URL", url.clone()),
+        (format!("{url},redis-cluster://{alias}"), "pass one URL", format!("{url},{alias}")),
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn options_are_misused() {
+    let server = Server::start();
+    let url = server.url();
+
+    assert_advises(|| settings().nodes([&url]), "LockerBuilder::urls for one server").await;
+    assert_eq!(lock(urls(&url)).await, Ok(()));
+
+    let with_ttl = |ttl| urls(&url).max_ttl(SECOND * 5).ttl(ttl);
+    assert_advises(|| with_ttl(SECOND * 6), "use a shorter TTL").await;
+    assert_eq!(lock(with_ttl(SECOND * 5)).await, Ok(()));
+}
+
+/// Resets the fleet, and skips the wait that follows the first write to `master`.
+async fn reset(master: &Server, old: &str) -> Result<usize, ResetError> {
+    let plan = urls(&master.url()).prepare_reset(urls(old)).await?;
+    // The replicas may have been masters that granted locks with an unrecorded TTL.
+    let wait = plan.wait();
+    assert!(wait >= Duration::from_secs(60), "{wait:?}");
+
+    let before = master.get(MARKER);
+    let skip_wait = async {
+        eventually_async("the reset to begin", LIMIT, || master.get(MARKER) != before).await;
+        sleep(SECOND / 2).await;
+        pause();
+        advance(wait).await;
+        resume();
+    };
+    tokio::join!(plan.apply(), skip_wait).0
+}
+
+#[tokio::test]
+async fn reset_recovers_from_a_marker_that_lists_replicas() {
+    let [master, first, second] = &master_with_replicas();
+    let mistaken = list(&[master, first, second]);
+    // Like every client before 0.1.6, this one marks the master at once.
+    let client = urls(&mistaken).existing_fleet().ttl(SECOND * 2).connect_lazy().unwrap();
+    let is_admitted = || second.get(MARKER).is_some_and(|text| text.contains("state: admitted"));
+    eventually_async("the master's admission", LIMIT, is_admitted).await;
+    client.shutdown().await;
+
+    assert_advises(|| urls(&master.url()), "fleet reset --nodes NEW_URLS --from OLD_URLS").await;
+    assert_meets_deadline(async || {
+        reset(master, &mistaken).await.map(drop).map_err(|error| error.to_string())
+    })
+    .await;
+    assert_eq!(lock(urls(&master.url())).await, Ok(()));
+}
+
+#[tokio::test]
+async fn reset_refuses_replicas_that_may_stand_for_the_old_fleet() {
+    let [master, first, second] = &master_with_replicas();
+    let (other, new) = (Server::start(), Server::start());
+    let assert_refused = async |old: String| {
+        let error = urls(&new.url()).prepare_reset(urls(&old)).await.unwrap_err().to_string();
+        assert!(error.contains("use the address of its master"), "{old}: {error}");
+    };
+    assert_refused(first.url()).await;
+    assert_refused(list(&[first, second])).await;
+
+    // After a failover, the demoted node's marker and records are on a master that is not listed.
+    let old = list(&[master, &other]);
+    assert_eq!(lock(urls(&old)).await, Ok(()));
+    eventually("replication", LIMIT, || first.get(MARKER).is_some());
+    first.ok(&["REPLICAOF", "NO", "ONE"]);
+    master.ok(&["REPLICAOF", "127.0.0.1", &first.port().to_string()]);
+    assert_refused(old).await;
+}

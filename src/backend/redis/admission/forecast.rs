@@ -35,7 +35,7 @@ impl Fleet {
                 Outlook::Unused(_) => {}
                 // The other node has yet to be inspected, and may still turn out to be used.
                 Outlook::Decided(state) if state.is_joining() && !is_unreachable => {
-                    awaits_inspection = true
+                    awaits_inspection = true;
                 }
                 // The other node is used or unavailable, so this one may be empty because it lost its locks.
                 Outlook::Decided(_) => return self.data_loss_forecast(index, view, observed),

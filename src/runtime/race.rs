@@ -1,6 +1,6 @@
 //! Tries the addresses of a server in order, without waiting for one that drops packets (RFC 8305).
 
-use std::time::Duration;
+use std::{cmp::Reverse, io, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::timeout;
@@ -9,6 +9,41 @@ use tokio::time::timeout;
 const MAX_DELAY: Duration = Duration::from_millis(250);
 /// The last attempt starts within this time, however many there are.
 const MAX_SPREAD: Duration = Duration::from_secs(1);
+
+/// How far a failed connection attempt got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Progress {
+    /// This host cannot use the address, for example because it lacks IPv6.
+    Unroutable,
+    /// Nothing accepted the connection.
+    Unanswered,
+    /// A server accepted the connection, but cannot serve it now.
+    Accepted,
+    /// A server rejected the client's settings, such as its password.
+    Rejected,
+}
+
+impl Progress {
+    pub(crate) fn of_io(error: &io::Error) -> Self {
+        use io::ErrorKind::{
+            BrokenPipe, ConnectionAborted, ConnectionRefused, ConnectionReset, HostUnreachable,
+            TimedOut,
+        };
+
+        let kind = error.kind();
+        if matches!(kind, ConnectionRefused | HostUnreachable | TimedOut) {
+            return Self::Unanswered;
+        }
+        let was_closed = matches!(kind, BrokenPipe | ConnectionAborted | ConnectionReset);
+        let is_from_protocol = error.raw_os_error().is_none();
+        if was_closed || is_from_protocol { Self::Accepted } else { Self::Unroutable }
+    }
+}
+
+/// Selects the error to report when all addresses have failed: the first of those that got furthest.
+pub(crate) fn most_actionable<E>(errors: Vec<E>, progress: impl Fn(&E) -> Progress) -> Option<E> {
+    errors.into_iter().min_by_key(|error| Reverse(progress(error)))
+}
 
 /// Runs `attempts` with staggered starts, returns the first success, and drops the other attempts.
 ///
@@ -79,6 +114,22 @@ mod tests {
         let limit = Duration::from_millis(limit);
         let result = first_success(attempts.collect(), limit, |error| *error == 0).await;
         (started.elapsed().as_millis(), result)
+    }
+
+    #[test]
+    fn error_that_got_furthest_is_reported_in_any_order() {
+        // An operating system error that describes no peer.
+        let unroutable = || io::Error::from_raw_os_error(22);
+        let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
+        let reset = || io::Error::from(io::ErrorKind::ConnectionReset);
+        let standby = || io::Error::other("standby");
+        let reported = |errors| most_actionable(errors, Progress::of_io).map(|error| error.kind());
+
+        assert_eq!(reported(vec![unroutable(), refused()]), Some(refused().kind()));
+        assert_eq!(reported(vec![refused(), unroutable()]), Some(refused().kind()));
+        assert_eq!(reported(vec![refused(), standby(), refused()]), Some(standby().kind()));
+        assert_eq!(reported(vec![reset(), standby()]), Some(reset().kind()));
+        assert_eq!(reported(vec![]), None);
     }
 
     #[tokio::test(start_paused = true)]

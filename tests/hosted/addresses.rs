@@ -1,4 +1,4 @@
-//! Host names whose first address drops packets, and Cluster nodes with two addresses.
+//! Host names whose addresses drop packets or fail differently, and Cluster nodes with two addresses.
 //!
 //! The client runs in a child process with `resolver_shim.c`.
 
@@ -10,7 +10,8 @@ use std::{
 };
 
 use quorumlock::Locker;
-use tokio::net::TcpSocket;
+use tokio::{io::copy_bidirectional, net::TcpSocket};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     common::{TTL, form_cluster, lock_and_release},
@@ -43,6 +44,40 @@ pub(crate) fn drop_packets(ip: &str, port: u16) -> (tokio::net::TcpListener, Vec
                 return (listener, backlog);
             }
         }
+    }
+}
+
+/// A port that leads to a server on the first address of a name, and refuses connections on the second.
+struct FirstAddressOnly {
+    port: u16,
+    _refusing: TcpSocket,
+    _forwarding: AbortOnDropHandle<()>,
+}
+
+impl FirstAddressOnly {
+    const IP: &str = "127.0.0.3";
+
+    /// Needs a multi-threaded runtime, because [`outcome`] blocks.
+    async fn start(server_port: u16) -> Self {
+        let refusing = TcpSocket::new_v4().unwrap();
+        refusing.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let port = refusing.local_addr().unwrap().port();
+
+        let listener = tokio::net::TcpListener::bind((Self::IP, port)).await.unwrap();
+        let forwarding = tokio::spawn(async move {
+            loop {
+                let (mut client, _) = listener.accept().await.unwrap();
+                let server = tokio::net::TcpStream::connect(("127.0.0.1", server_port));
+                let mut server = server.await.unwrap();
+                tokio::spawn(async move { copy_bidirectional(&mut client, &mut server).await });
+            }
+        });
+        Self { port, _refusing: refusing, _forwarding: AbortOnDropHandle::new(forwarding) }
+    }
+
+    /// Returns the client's outcome for a URL in which `ADDRESS` stands for the name and the port.
+    fn outcome(&self, url: &str) -> String {
+        outcome(&url.replace("ADDRESS", &format!("locks.test:{}", self.port)), Self::IP, "")
     }
 }
 
@@ -175,4 +210,62 @@ async fn postgres_is_reached_at_its_second_address() {
     let server = crate::postgres_server::Postgres::start();
     let _dead = drop_packets(DEAD, server.port());
     assert_eq!(outcome(&server.tcp_url().replace("127.0.0.1", "locks.test"), DEAD, ""), "locked");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn redis_reports_a_wrong_setting_instead_of_a_refused_connection() {
+    let server = Server::start();
+    let name = FirstAddressOnly::start(server.port()).await;
+    let error = name.outcome("redis://ADDRESS/99");
+    assert!(error.contains("DB index is out of range"), "{error}");
+    assert_eq!(name.outcome("redis://ADDRESS/9"), "locked");
+}
+
+#[tokio::test]
+async fn redis_reports_a_wrong_setting_although_an_address_drops_packets() {
+    let server = Server::start();
+    let _dead = drop_packets(DEAD, server.port());
+    let error = outcome(&format!("redis://locks.test:{}/99", server.port()), DEAD, "");
+    assert!(error.contains("DB index is out of range"), "{error}");
+}
+
+#[cfg(feature = "postgres")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn postgres_reports_a_wrong_setting_instead_of_a_refused_connection() {
+    let server = crate::postgres_server::Postgres::start();
+    let name = FirstAddressOnly::start(server.port()).await;
+    for hosts in ["ADDRESS", "ADDRESS,ADDRESS"] {
+        let error = name.outcome(&format!("postgres://stranger@{hosts}/postgres"));
+        assert!(error.contains("\"stranger\" does not exist"), "{error}");
+    }
+}
+
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn postgres_reports_a_wrong_setting_although_a_host_drops_packets() {
+    let server = crate::postgres_server::Postgres::start();
+    let port = server.port();
+    let _dead = drop_packets(DEAD, port);
+    let url = format!("postgres://stranger@{DEAD}:{port},127.0.0.1:{port}/postgres");
+
+    // A busy server may miss the timeout too.
+    let builder = || Locker::builder().urls(&url).connect_timeout(Duration::from_millis(1_500));
+    let mut errors = Vec::new();
+    for _ in 0..5 {
+        let error = builder().connect().await.unwrap_err().to_string();
+        if error.contains("\"stranger\" does not exist") {
+            return;
+        }
+        errors.push(error);
+    }
+    panic!("{errors:?}");
+}
+
+#[cfg(feature = "mysql")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn mysql_reports_a_wrong_setting_instead_of_a_refused_connection() {
+    let server = crate::support::mysql::MySql::start();
+    let name = FirstAddressOnly::start(server.port()).await;
+    let error = name.outcome("mysql://root@ADDRESS/missing?ssl-mode=DISABLED");
+    assert!(error.contains("Unknown database"), "{error}");
 }

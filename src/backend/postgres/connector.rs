@@ -1,16 +1,20 @@
 //! Connects to whichever of a URL's hosts accepts writes.
 
 use std::{
+    future::pending,
     net::SocketAddr,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
+};
 use tokio_postgres::{Config, config::SslMode};
 
 use super::{
@@ -19,7 +23,12 @@ use super::{
     negotiation::{self, Opened, Refusal},
 };
 use crate::{
-    runtime::{Spawner, dial::dial, race::first_success, resolver::Resolver},
+    runtime::{
+        Spawner,
+        dial::dial,
+        race::{Progress, first_success, most_actionable},
+        resolver::Resolver,
+    },
     types::{Credentials, CredentialsCallback, NodeFailure, NodeName},
 };
 
@@ -27,6 +36,12 @@ use crate::{
 const NEXT_HOST_DELAY: Duration = Duration::from_millis(500);
 /// How long a credentials callback may continue to fill its cache after its connection attempt.
 const CALLBACK_LIMIT: Duration = Duration::from_secs(30);
+/// The share of the timeout after which a rejected login is reported although another address is
+/// unresponsive. The rest lets the report reach a caller that waits for the same timeout.
+const REJECTION_SHARE: f64 = 0.8;
+
+/// Describes the first rejected login of a connection attempt.
+type Rejection = OnceLock<String>;
 
 pub(crate) struct Connector {
     pub(crate) hosts: Vec<Host>,
@@ -50,9 +65,14 @@ impl Connector {
     }
 
     pub(super) async fn open(&self) -> Result<Connection, NodeFailure> {
-        let opened = timeout(self.timeout, self.find_primary())
-            .await
-            .unwrap_or_else(|_| Err(self.timed_out()));
+        let rejection = Rejection::new();
+        let opened = tokio::select! {
+            biased;
+            found = timeout(self.timeout, self.find_primary(&rejection)) => {
+                found.unwrap_or_else(|_| Err(self.timed_out()))
+            }
+            failure = self.report_before_timeout(&rejection) => Err(failure),
+        };
         match &opened {
             Ok(_) => tracing::trace!(node = %self.name(), "connected"),
             Err(cause) => tracing::debug!(node = %self.name(), %cause, "cannot connect"),
@@ -76,6 +96,15 @@ impl Connector {
         }
     }
 
+    /// Resolves shortly before the timeout if a login was rejected by then, and otherwise never.
+    ///
+    /// The failure is not `Unfit`, because the unresponsive address may be the primary's.
+    async fn report_before_timeout(&self, rejection: &Rejection) -> NodeFailure {
+        sleep(self.timeout.mul_f64(REJECTION_SHARE)).await;
+        let Some(rejection) = rejection.get() else { return pending().await };
+        NodeFailure::Unreachable { cause: format!("{rejection}; another address does not answer") }
+    }
+
     fn timed_out(&self) -> NodeFailure {
         let mut names = self.hosts.iter().filter_map(name_to_resolve);
         match names.find_map(|(name, port)| self.resolver.explain_timeout(name, port, self.timeout))
@@ -90,7 +119,7 @@ impl Connector {
     ///
     /// Tries the hosts in order, starting with the latest primary. After `NEXT_HOST_DELAY` without
     /// a result, the next host is tried concurrently.
-    async fn find_primary(&self) -> Result<Connection, NodeFailure> {
+    async fn find_primary(&self, rejection: &Rejection) -> Result<Connection, NodeFailure> {
         let first = self.primary.load(Ordering::Relaxed);
         let mut untried = self.hosts.iter().enumerate().cycle().skip(first).take(self.hosts.len());
         let mut attempts = FuturesUnordered::new();
@@ -103,7 +132,7 @@ impl Connector {
             let next_host = untried.next();
             let were_all_started = next_host.is_none();
             if let Some((index, host)) = next_host {
-                attempts.push(async move { (index, host, self.open_host(host).await) });
+                attempts.push(async move { (index, host, self.open_host(host, rejection).await) });
             }
 
             let Ok(finished) = timeout(NEXT_HOST_DELAY, attempts.next()).await else {
@@ -140,14 +169,14 @@ impl Connector {
 
     /// Connects and logs in to one host, with credentials from the callback if there is one.
     ///
-    /// If all of the host's IP addresses fail, reports one of their errors, with the password
-    /// removed.
-    async fn open_host(&self, host: &Host) -> Result<Opened, NodeFailure> {
+    /// If all of the host's IP addresses fail, reports the error of the one that got furthest.
+    async fn open_host(&self, host: &Host, rejection: &Rejection) -> Result<Opened, NodeFailure> {
         let config = self.login_config(host).await?;
 
         let opened = match name_to_resolve(host) {
             Some((name, port)) => {
-                let connect = |addresses| self.open_any(at_each(&config, addresses));
+                let connect =
+                    |addresses| self.open_any(host, at_each(&config, addresses), rejection);
                 // `dial` itself fails only if the DNS lookup does. Otherwise, it returns the result of
                 // `connect`, which is a connection or the refusals of the addresses.
                 dial(&self.resolver, name, port, connect)
@@ -155,14 +184,13 @@ impl Connector {
                     .map_err(|cause| NodeFailure::Unreachable { cause })?
             }
             // A Unix socket or a configured IP address needs no DNS lookup.
-            None => self.open_any(vec![config.clone()]).await,
+            None => self.open_any(host, vec![config], rejection).await,
         };
 
-        opened.map_err(|mut refusals| match refusals.pop() {
-            Some(refusal) => connect_failure(
-                negotiation::hide_password(refusal.cause, &config),
-                refusal.is_misconfigured,
-            ),
+        opened.map_err(|refusals| match most_actionable(refusals, |refusal| refusal.progress) {
+            Some(Refusal { cause, progress }) => {
+                connect_failure(cause, progress == Progress::Rejected)
+            }
             None => NodeFailure::Unreachable { cause: "the host name has no address".to_owned() },
         })
     }
@@ -185,11 +213,33 @@ impl Connector {
         Ok(config)
     }
 
-    async fn open_any(&self, configs: Vec<Config>) -> Result<Opened, Vec<Refusal>> {
-        let open = |config| negotiation::open(config, &self.tls, self.accepts_read_only);
+    async fn open_any(
+        &self,
+        host: &Host,
+        configs: Vec<Config>,
+        rejection: &Rejection,
+    ) -> Result<Opened, Vec<Refusal>> {
+        let open = |config| self.open_address(host, config, rejection);
         let attempts: Vec<_> = configs.into_iter().map(open).collect();
         // No error is final, because `pg_hba.conf` can treat each address differently.
         first_success(attempts, self.timeout, |_| false).await
+    }
+
+    /// Connects to one address. Removes the password from a refusal, and records a rejected login.
+    async fn open_address(
+        &self,
+        host: &Host,
+        config: Config,
+        rejection: &Rejection,
+    ) -> Result<Opened, Refusal> {
+        let opened = negotiation::open(config.clone(), &self.tls, self.accepts_read_only).await;
+        opened.map_err(|Refusal { cause, progress }| {
+            let cause = negotiation::hide_password(cause, &config);
+            if progress == Progress::Rejected {
+                rejection.get_or_init(|| format!("{} ({cause})", host.address));
+            }
+            Refusal { cause, progress }
+        })
     }
 
     /// Runs the callback in its own task, which contains a panic.

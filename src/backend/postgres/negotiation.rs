@@ -20,6 +20,7 @@ use super::{
     connection::{Connection, describe, text},
     libpq::tls::Tls,
 };
+use crate::runtime::race::Progress;
 
 pub(super) struct Opened {
     pub(super) connection: Connection,
@@ -28,8 +29,8 @@ pub(super) struct Opened {
 
 pub(super) struct Refusal {
     pub(super) cause: String,
-    /// Whether the credentials, database name or TLS settings are wrong, as opposed to the server being down.
-    pub(super) is_misconfigured: bool,
+    /// `Rejected` if the credentials, database name or TLS settings are wrong, as opposed to the server being down.
+    pub(super) progress: Progress,
 }
 
 /// Opens a connection, and reports whether its sessions are read-only by default.
@@ -58,7 +59,7 @@ pub(super) async fn open(
             config.ssl_mode(SslMode::Disable);
             let opened = config.connect(handshake()).await.map_err(|second| Refusal {
                 cause: format!("{}; without TLS: {}", describe(&first), describe(&second)),
-                is_misconfigured: is_misconfigured(&first) && is_misconfigured(&second),
+                progress: progress(&first).min(progress(&second)),
             })?;
             let cause = hide_password(describe(&first), &config);
             tracing::warn!(%cause, "connected without TLS, because the encrypted attempt failed; sslmode=require prevents this");
@@ -76,7 +77,8 @@ pub(super) async fn open(
 /// Returns whether the session is read-only. Fails on a standby. Polling `connection` performs the client's I/O.
 async fn check_read_only(client: &Client, connection: impl Future) -> Result<bool, Refusal> {
     let query = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::bool";
-    let unavailable = |cause: &str| Refusal { cause: cause.to_owned(), is_misconfigured: false };
+    let unavailable =
+        |cause: &str| Refusal { cause: cause.to_owned(), progress: Progress::Accepted };
     let response = tokio::select! {
         biased;
         response = client.simple_query(query) => response.map_err(|error| refusal(&error))?,
@@ -120,7 +122,15 @@ pub(super) fn hide_password(cause: String, config: &Config) -> String {
 }
 
 fn refusal(error: &Error) -> Refusal {
-    Refusal { cause: describe(error), is_misconfigured: is_misconfigured(error) }
+    Refusal { cause: describe(error), progress: progress(error) }
+}
+
+fn progress(error: &Error) -> Progress {
+    if is_misconfigured(error) {
+        return Progress::Rejected;
+    }
+    let cause = error.source().and_then(|source| source.downcast_ref::<io::Error>());
+    cause.map_or(Progress::Accepted, Progress::of_io)
 }
 
 fn is_misconfigured(error: &Error) -> bool {

@@ -2,6 +2,8 @@
 
 use std::{fmt, time::Duration};
 
+use super::{owner_id::OwnerId, schedule::is_plausible};
+
 /// How often a watcher reads a lock.
 pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -38,7 +40,11 @@ impl Holder {
 
     /// Returns how long ago the holder first requested the lock, including its wait, if known.
     ///
-    /// Only Redis records this time, and not for detached or resumed locks or protocol v1 clients.
+    /// It is unknown for detached and resumed locks, and for those of other programs. It is also
+    /// unknown for protocol v1 clients on Redis, and for clients before 0.1.6 on the other backends.
+    ///
+    /// The servers' clocks measure this time. On etcd and on stores that report no time, the clients'
+    /// clocks do, so the result includes the offset between the holder's clock and the caller's.
     #[must_use]
     pub fn requested_ago(&self) -> Option<Duration> {
         self.requested_ago
@@ -54,11 +60,33 @@ impl Holder {
     }
 }
 
+/// Returns the time since the request that created `owner`, if that ID is [dated](OwnerId::dated).
+pub(crate) fn age_of(owner: OwnerId, now_ms: u64) -> Option<Duration> {
+    let requested_ms = owner.date()?;
+    is_plausible(requested_ms, now_ms)
+        .then(|| Duration::from_millis(now_ms.saturating_sub(requested_ms)))
+}
+
 impl fmt::Debug for Holder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Holder")
             .field("identity", &self.identity)
             .field("remaining", &self.remaining)
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::RandomSource;
+
+    #[test]
+    fn age_tolerates_only_a_small_clock_offset() {
+        let requested_ms = 1_797_757_200_123;
+        let owner = OwnerId::dated(requested_ms, &RandomSource::System);
+        assert_eq!(age_of(owner, requested_ms + 1_999), Some(Duration::from_millis(1_999)));
+        assert_eq!(age_of(owner, requested_ms - 1_000), Some(Duration::ZERO));
+        assert_eq!(age_of(owner, requested_ms - 3_600_000), None);
     }
 }

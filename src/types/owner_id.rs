@@ -12,6 +12,10 @@ use crate::runtime::RandomSource;
 /// On Redis, waiters are served in ID order. The first 12 hexadecimal digits are the time of the
 /// request, in Unix milliseconds on the nodes' clocks. The last 16 are random.
 ///
+/// On the other backends, an ID consists of 8 random digits, 8 digits for the time of the request in
+/// Unix seconds, the digit `c`, 12 random digits, and 3 digits for the milliseconds. The IDs of
+/// detached and resumed locks, and those of clients before 0.1.6, contain no time.
+///
 /// `Debug` shows only some of the random digits, because the full ID is enough to release the lock.
 // Packed because 16-byte alignment would add padding to every held lock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -20,6 +24,12 @@ pub struct OwnerId(u128);
 
 /// Timestamp units per millisecond. Digits 13 to 16 of an ID hold the fraction.
 pub(crate) const PARTS: u64 = 1 << 16;
+
+/// The random bits of a [dated](OwnerId::dated) ID. PostgreSQL wakes a waiter by the first eight
+/// digits, and a store's queue identifies it by the last 16.
+const DATED_RANDOM: u128 = 0xffff_ffff_0000_0000_0fff_ffff_ffff_f000;
+/// Digit 17 of a dated ID. Earlier clients use version 4 UUIDs, in which it is 8, 9, a or b.
+const DATED_TAG: u128 = 0xc;
 
 impl OwnerId {
     /// Generates an ID without a timestamp, using the operating system's secure random source.
@@ -41,8 +51,36 @@ impl OwnerId {
 
     /// Returns the time in an ID from [`since`](Self::since). The first byte of a ticket's ID is zero.
     pub(crate) fn unix_ms(self) -> Option<u64> {
-        let is_ticket = self.0 >> 120 == 0;
-        if is_ticket { None } else { u64::try_from(self.0 >> 80).ok() }
+        if self.is_of_ticket() { None } else { u64::try_from(self.0 >> 80).ok() }
+    }
+
+    /// Generates an ID that records the time of a request, but does not sort by it.
+    pub(crate) fn dated(unix_ms: u64, source: &RandomSource) -> Self {
+        let mut random = source.bits() & DATED_RANDOM;
+        // Otherwise, the ID would belong to a ticket that is mostly a time, and easy to guess.
+        if Self(random).is_of_ticket() {
+            random |= 1 << 120;
+        }
+
+        let Ok(seconds) = u32::try_from(unix_ms / 1_000) else { return Self(random) };
+        let fraction = unix_ms % 1_000;
+        Self(random | u128::from(seconds) << 64 | DATED_TAG << 60 | u128::from(fraction))
+    }
+
+    /// Returns the Unix milliseconds in an ID from [`dated`](Self::dated), and `None` for a random ID.
+    pub(crate) fn date(self) -> Option<u64> {
+        let has_tag = self.0 >> 60 & 0xf == DATED_TAG;
+        if !has_tag || self.is_of_ticket() {
+            return None;
+        }
+
+        let seconds = u64::try_from(self.0 >> 64 & 0xffff_ffff).ok()?;
+        let fraction = u64::try_from(self.0 & 0xfff).ok()?;
+        seconds.checked_mul(1_000)?.checked_add(fraction)
+    }
+
+    const fn is_of_ticket(self) -> bool {
+        self.0 >> 120 == 0
     }
 
     pub(crate) const fn of_bits(bits: u128) -> Self {
@@ -110,6 +148,32 @@ mod tests {
         assert!(!shown.contains(&a.to_string()), "{shown}");
         assert_eq!(OwnerId::parse(&a.to_string()), Some(a));
         assert_eq!(OwnerId::parse("12"), None);
+    }
+
+    #[test]
+    fn dated_id_keeps_its_time_and_its_random_digits() {
+        let time = 1_797_757_200_123;
+        let (mut ever_set, mut ever_clear) = (0, 0);
+        // Enough IDs that some of them draw the first byte of a ticket.
+        for _ in 0..10_000 {
+            let id = OwnerId::dated(time, &RandomSource::System);
+            assert_eq!(id.date(), Some(time), "{id}");
+            assert_eq!(&id.to_string()[8..17], "6b279910c");
+            ever_set |= id.bits();
+            ever_clear |= !id.bits();
+        }
+        assert_eq!(format!("{:x}", ever_set & ever_clear), "ffffffff000000000ffffffffffff000");
+        assert_eq!(OwnerId::dated(u64::MAX, &RandomSource::System).date(), None);
+    }
+
+    #[test]
+    fn ids_of_earlier_clients_and_of_tickets_have_no_date() {
+        for _ in 0..10_000 {
+            let id = OwnerId::random();
+            assert_eq!(id.date(), None, "{id}");
+        }
+        let resumed = OwnerId::parse("001122336b279910c12345678901207b").unwrap();
+        assert_eq!(resumed.date(), None);
     }
 
     #[test]

@@ -140,3 +140,29 @@ fn finished_names_leave_nothing_behind() {
     assert!(growth < 1_024, "{names} names retained {growth} bytes");
     assert_eq!(runtime.block_on(store.list("")).unwrap(), []);
 }
+
+#[tokio::test(start_paused = true)]
+async fn age_includes_the_wait_and_is_unknown_after_a_detach() {
+    let store = MemoryStore::new();
+    let locker = client(&store).await;
+    let age = async || {
+        let holder = locker.holder("a").await.unwrap().unwrap();
+        holder.requested_ago().map(|age| age.as_secs())
+    };
+
+    // The second waiter spends its wait in the client's own queue.
+    let first = locker.acquire("a").await.unwrap();
+    let earlier_waiter = async { drop(locker.acquire("a").await.unwrap()) };
+    let release = async {
+        sleep(SECOND * 5 / 2).await;
+        drop(first);
+    };
+    let ((), guard, ()) = tokio::join!(earlier_waiter, locker.acquire("a"), release);
+    sleep(30 * SECOND).await;
+    assert_eq!(age().await, Some(32));
+
+    let ticket = guard.unwrap().detach(MINUTE).await.unwrap();
+    assert_eq!(age().await, None);
+    let _resumed = locker.resume(&ticket).await.unwrap();
+    assert_eq!(age().await, None);
+}

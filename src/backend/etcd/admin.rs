@@ -12,6 +12,7 @@ use tokio::{sync::oneshot, time::timeout};
 use super::{
     cluster::Conflict,
     comparison::find_separate,
+    keys::owner_in_key,
     member::Member,
     members::{Class, Outcome, found},
     queue::sorted_range,
@@ -21,7 +22,10 @@ use super::{
 };
 use crate::{
     backend::interface::{Occupancy, RecordKind},
-    types::{Answer, Diagnosis, Holder, NodeFailure, NodeReports, Record, record::superseded},
+    types::{
+        Answer, Diagnosis, Holder, NodeFailure, NodeReports, Record, holder::age_of,
+        record::superseded,
+    },
 };
 
 /// Keeps a page of the longest keys below gRPC's message limit of 4 MiB.
@@ -55,12 +59,13 @@ impl Session {
         let Some(key) = queue.kvs().first() else { return Ok(None) };
 
         let remaining = self.remaining(key).await?;
+        let owner = key.key_str().ok().and_then(owner_in_key);
         Ok(remaining.map(|remaining| Holder {
             owner: String::from_utf8_lossy(key.key()).into_owned(),
             identity: String::from_utf8_lossy(key.value()).into_owned(),
             remaining,
             waiters: usize::try_from(queue.count().saturating_sub(1)).ok(),
-            requested_ago: None,
+            requested_ago: owner.and_then(|owner| age_of(owner, self.clock.unix_ms())),
         }))
     }
 

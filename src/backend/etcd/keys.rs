@@ -53,3 +53,9 @@ impl Keys {
         Some(rest.split_once('/')?.0.replace("%2F", "/").replace("%25", "%"))
     }
 }
+
+/// Returns the owner ID at the end of a lock's key. The keys of other programs have none.
+pub(super) fn owner_in_key(key: &str) -> Option<OwnerId> {
+    let (_queue, owner) = key.rsplit_once('/')?;
+    OwnerId::parse(owner)
+}

@@ -36,9 +36,10 @@ use crate::{
         metrics::Reason,
         slot_turns::SlotTurns,
     },
-    runtime::{Moment, due_after},
+    runtime::{Moment, RandomSource, due_after},
     types::{
         AcquireError, Answer, Key, LockParams, NodeFailure, NodeReports, OwnerId, ReleaseError,
+        millis,
     },
 };
 
@@ -82,7 +83,7 @@ impl Session {
         brief: Option<Brief<'_>>,
     ) -> Result<Claim> {
         let called = self.clock.now();
-        let acquired = self.acquire_until(name, params, brief, called.plus(params.wait)).await;
+        let acquired = self.acquire_until(name, params, brief, called).await;
         acquired.map_err(|error| error.waited(self.clock.now().since(called)))
     }
 
@@ -97,8 +98,9 @@ impl Session {
         name: &str,
         params: LockParams,
         mut brief: Option<Brief<'_>>,
-        until: Moment,
+        called: Moment,
     ) -> Result<Claim> {
+        let until = called.plus(params.wait);
         // The probes detect members that belong to different clusters.
         self.wait_for_first_probes().await;
 
@@ -119,9 +121,10 @@ impl Session {
             // The brief lease is used only once, because the members may be too slow to keep it alive.
             let claim = match brief.take() {
                 Some(brief) => {
-                    Box::pin(self.attempt_with_brief_lease(name, brief, params, until)).await?
+                    Box::pin(self.attempt_with_brief_lease(name, brief, params, called, until))
+                        .await?
                 }
-                None => Box::pin(self.attempt_until_accepted(name, params, until)).await?,
+                None => Box::pin(self.attempt_until_accepted(name, params, called, until)).await?,
             };
             if let Some(claim) = claim {
                 return Ok(claim);
@@ -146,9 +149,11 @@ impl Session {
         name: &str,
         brief: Brief<'_>,
         full: LockParams,
+        called: Moment,
         until: Moment,
     ) -> Result<Option<Claim>> {
-        let Some(first) = self.attempt_until_accepted(name, brief.params, until).await? else {
+        let Some(first) = self.attempt_until_accepted(name, brief.params, called, until).await?
+        else {
             return Ok(None);
         };
 
@@ -199,12 +204,13 @@ impl Session {
         self: &Arc<Self>,
         name: &str,
         params: LockParams,
+        called: Moment,
         until: Moment,
     ) -> Result<Option<Claim>> {
         let mut failing_since = None;
         loop {
             let is_retry = failing_since.is_some();
-            let attempted = self.attempt(name, params, until, is_retry).await;
+            let attempted = self.attempt(name, params, called, until, is_retry).await;
             let left = until.since(self.clock.now());
             // Only `NoQuorum` is retried. It covers both failed and refused requests.
             let Err(error @ AcquireError::NoQuorum(_)) = &attempted else { return attempted };
@@ -237,11 +243,16 @@ impl Session {
         self: &Arc<Self>,
         name: &str,
         params: LockParams,
+        called: Moment,
         until: Moment,
         is_retry: bool,
     ) -> Result<Option<Claim>> {
         let limit = until.since(self.clock.now());
         self.leases.finish_revocations(self.keys.queue(name), limit).await.map_err(unavailable)?;
+
+        let waited = self.clock.now().since(called);
+        let requested_ms = self.clock.unix_ms().saturating_sub(millis(waited));
+        let owner = OwnerId::dated(requested_ms, &RandomSource::System);
 
         let limit = until.since(self.clock.now());
         // Fail if other acquisitions use up the headroom while this one waits for its lease. If the
@@ -251,9 +262,8 @@ impl Session {
             cause = self.renewals.headroom.until_refused(&params) => {
                 return Err(unavailable(self.members.report(&cause)));
             }
-            claim = self.new_claim(name, OwnerId::random(), params, limit) => claim?,
+            claim = self.new_claim(name, owner, params, limit) => claim?,
         };
-        let owner = claim.owner;
 
         let attempted = self.wait_for_turn(name, claim, until, is_retry).await;
         let may_leave_key = matches!(attempted, Ok(None) | Err(AcquireError::NoQuorum(_)));

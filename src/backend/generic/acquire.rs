@@ -33,7 +33,7 @@ use crate::{
         loss::Expiring,
     },
     runtime::{Moment, due_after},
-    types::{AcquireError, Answer, Key, LockParams, NodeFailure, OwnerId},
+    types::{AcquireError, Answer, Key, LockParams, NodeFailure, OwnerId, millis},
 };
 
 /// A shorter wait for the client's own calls is normal, and is not logged.
@@ -86,7 +86,6 @@ impl Session {
     ) -> Result<Lease, AcquireError> {
         let clock = self.calls.clock;
         let started = clock.now();
-        let deadline = started.plus(params.wait);
 
         // This client's earlier acquisitions and releases of the lock go first.
         let key = Key::new(name);
@@ -95,15 +94,16 @@ impl Session {
         let _turn = self.local_turn(name, &waiter, params).await?;
         // Counts this call among the client's waiters, whose number affects the poll interval.
         let _polling = self.polling.token();
-        let claim = self.new_claim(name, params.ttl);
+        let claim = self.new_claim(name, params.ttl, started);
         self.claims.after_releases(&claim.0.key).await;
         let ready = clock.now();
         self.log_local_wait(name, ready.since(started));
 
-        self.attempt_until(deadline, name, params, claim, Pacing::new(ready), attempts).await
+        self.attempt_until(started, name, params, claim, Pacing::new(ready), attempts).await
     }
 
-    /// Makes attempts until one is granted or `deadline` passes. Counts them in `attempts`.
+    /// Makes attempts until one is granted or `params.wait` has elapsed since `started`. Counts them
+    /// in `attempts`.
     ///
     /// Each attempt ends in one of three ways:
     ///
@@ -116,7 +116,7 @@ impl Session {
     /// would block other clients for longer, so the call gives up that claim and begins a new one.
     async fn attempt_until(
         &self,
-        deadline: Moment,
+        started: Moment,
         name: &str,
         params: &LockParams,
         mut claim: ClaimGuard,
@@ -125,6 +125,7 @@ impl Session {
     ) -> Result<Lease, AcquireError> {
         let node = self.calls.node();
         let clock = self.calls.clock;
+        let deadline = started.plus(params.wait);
         let mut failure_streak = Streak::default();
         let mut last_unconfirmed = None;
         loop {
@@ -186,7 +187,7 @@ impl Session {
                 last_unconfirmed =
                     Some(UnconfirmedClaim { owner: claim.0.owner, error: store_error.clone() });
                 // Dropping the old claim releases the lock.
-                claim = self.new_claim(name, params.ttl);
+                claim = self.new_claim(name, params.ttl, started);
             }
 
             let may_retry =
@@ -199,9 +200,11 @@ impl Session {
         }
     }
 
-    /// Begins a claim with a new owner ID.
-    fn new_claim(&self, name: &str, ttl: Duration) -> ClaimGuard {
-        let owner = OwnerId::of_bits(self.claims.random.bits());
+    /// Begins a claim with a new owner ID, which records when the acquisition `started`.
+    fn new_claim(&self, name: &str, ttl: Duration, started: Moment) -> ClaimGuard {
+        let waited = self.calls.clock.now().since(started);
+        let requested_ms = self.now_ms().saturating_sub(millis(waited));
+        let owner = OwnerId::dated(requested_ms, &self.claims.random);
         self.begin_claim(name, owner, Release { ttl, undo: None })
     }
 

@@ -11,7 +11,7 @@ use futures::{StreamExt, TryStreamExt, future::join_all, stream};
 use super::{
     calls::{Class, SCAN_TIMEOUT, TRIES, too_many_conflicts},
     claim::vacate,
-    holder::describe,
+    holder::{describe, owner_of},
     monitor::{unix_ms, write_scratch},
     queue::Queue,
     session::Session,
@@ -21,7 +21,7 @@ use crate::{
         interface::{Occupancy, RecordKind},
         store::{Health, StoreError, Stored},
     },
-    types::{Answer, Diagnosis, Holder, NodeFailure, Outcome},
+    types::{Answer, Diagnosis, Holder, NodeFailure, Outcome, holder::age_of},
 };
 
 /// A semaphore with more slots is read with one listing.
@@ -43,16 +43,18 @@ impl Session {
         let key = self.keys.of(RecordKind::Lock, name);
         let queue_key = self.keys.queue(name);
         self.claims.after_releases(&key).await;
-        self.run(Class::Acquire, |store| async move {
-            let Some(mut holder) = store.get(&key).await?.as_ref().and_then(describe) else {
-                return Ok(None);
-            };
+        let read = self.run(Class::Acquire, |store| async move {
+            let Some(lock) = store.get(&key).await? else { return Ok(None) };
+            let Some(mut holder) = describe(&lock) else { return Ok(None) };
             if waiters == Waiters::Count {
                 holder.waiters = Some(Queue::read(&store, &queue_key).await?.ids().count());
             }
-            Ok(Some(holder))
-        })
-        .await
+            Ok(Some((holder, owner_of(&lock))))
+        });
+
+        let Some((holder, owner)) = read.await? else { return Ok(None) };
+        let requested_ago = owner.and_then(|owner| age_of(owner, self.now_ms()));
+        Ok(Some(Holder { requested_ago, ..holder }))
     }
 
     pub(super) async fn holders(

@@ -35,7 +35,7 @@ use crate::{
         status::NodeState,
     },
     runtime::{Moment, due_after},
-    types::{AcquireError, Answer, FencingToken, Key, LockParams, NodeFailure},
+    types::{AcquireError, Answer, FencingToken, Key, LockParams, NodeFailure, millis},
 };
 
 const MIN_STEP: Duration = Duration::from_millis(2);
@@ -121,7 +121,8 @@ impl Session {
         attempts: &mut u32,
     ) -> Result<Lease, AcquireError> {
         let clock = &self.pool.clock;
-        let deadline = clock.now().plus(params.wait);
+        let started = clock.now();
+        let deadline = started.plus(params.wait);
         let key = Key::new(name);
         let waiter = self.local_queues.enter(&key);
         // This permit limits how many of the client's tasks wait on the server for this lock.
@@ -129,7 +130,7 @@ impl Session {
         // Counts this call among the client's waiters, which poll less often as their number grows.
         let _polling = self.polling.token();
 
-        let mut claim = self.new_claim(name);
+        let mut claim = self.new_claim(name, started);
         // The attempts that may have taken the lock on the server without returning a usable grant.
         let mut wasted = 0;
         let mut position = Position { ahead: 0, since: clock.now() };
@@ -178,7 +179,7 @@ impl Session {
             //    the schema, so the client must have checked that it supports that schema.
             if wasted >= MAX_WASTED && self.has_accepted_schema() {
                 tracing::debug!(lock = name, wasted, "releasing unusable grants");
-                claim = self.new_claim(name);
+                claim = self.new_claim(name, started);
                 wasted = 0;
             }
 
@@ -257,8 +258,10 @@ impl Session {
         error
     }
 
-    fn new_claim(&self, name: &str) -> Claim {
-        self.claims.begin_claim(self.key(RecordKind::Lock, name))
+    fn new_claim(&self, name: &str, started: Moment) -> Claim {
+        let waited = self.pool.clock.now().since(started);
+        let requested_ms = self.now_ms().saturating_sub(millis(waited));
+        self.claims.begin_claim(self.key(RecordKind::Lock, name), requested_ms)
     }
 
     /// Logs why an attempt was not granted. A poll that finds the queue unchanged is only traced.

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     backend::interface::RecordKind,
     types::{
-        Answer, Diagnosis, Holder, NodeFailure, Outcome, OwnerId, Record, millis,
+        Answer, Diagnosis, Holder, NodeFailure, Outcome, OwnerId, Record, holder::age_of, millis,
         record::superseded,
     },
 };
@@ -59,7 +59,8 @@ impl Session {
     pub(super) async fn holder(&self, name: &str) -> Result<Option<Holder>, NodeFailure> {
         let lock = self.key(RecordKind::Lock, name);
         let sql = format!("SELECT {HOLDER_COLUMNS} FROM quorumlock.holders WHERE name = {lock}");
-        Ok(self.rows(Call::for_lock(&lock, sql)).await?.first().map(parse_holder))
+        let rows = self.rows(Call::for_lock(&lock, sql)).await?;
+        Ok(rows.first().map(|row| parse_holder(row, self.now_ms())))
     }
 
     /// Returns the holder of each lock, in the order of `names`.
@@ -103,7 +104,7 @@ impl Session {
             // The column after the four `HOLDER_COLUMNS` is the lock's index in the page.
             let Ok(index) = text(&row, 4).parse::<usize>() else { continue };
             if let Some(lookup) = page.get_mut(index) {
-                *lookup.holder = Some(parse_holder(&row));
+                *lookup.holder = Some(parse_holder(&row, self.now_ms()));
             }
         }
         Ok(())
@@ -314,13 +315,15 @@ impl Session {
     }
 }
 
-fn parse_holder(row: &SimpleQueryRow) -> Holder {
+fn parse_holder(row: &SimpleQueryRow, now_ms: u64) -> Holder {
+    let owner = text(row, 0).replace('-', "");
+    let requested_ago = OwnerId::parse(&owner).and_then(|owner| age_of(owner, now_ms));
     Holder {
-        owner: text(row, 0).replace('-', ""),
+        owner,
         identity: from_hex(text(row, 1)),
         remaining: duration(row, 2),
         waiters: text(row, 3).parse().ok(),
-        requested_ago: None,
+        requested_ago,
     }
 }
 

@@ -84,8 +84,9 @@ impl Claims {
         self.by_owner().len()
     }
 
-    pub(super) fn begin_claim(self: &Arc<Self>, lock: Bytea) -> Claim {
-        self.begin_claim_as(lock, OwnerId::random(), None)
+    /// Begins a claim with a new owner ID, which records the Unix time of the request.
+    pub(super) fn begin_claim(self: &Arc<Self>, lock: Bytea, requested_ms: u64) -> Claim {
+        self.begin_claim_as(lock, OwnerId::dated(requested_ms, &RandomSource::System), None)
     }
 
     pub(super) fn begin_claim_as(

@@ -134,6 +134,10 @@ impl Session {
         Some(unix_ms.saturating_add(millis(self.pool.clock.now().since(received))))
     }
 
+    pub(super) fn now_ms(&self) -> u64 {
+        self.unix_ms().unwrap_or_else(|| self.pool.clock.unix_ms())
+    }
+
     /// The stored name of a lock or job record.
     pub(super) fn key(&self, kind: RecordKind, name: &str) -> Bytea {
         Bytea([&self.prefix, kind.namespace(), ":", name].concat().into())

@@ -204,10 +204,6 @@ impl Session {
         self.claims.begin_claim_as(lock, ticket.owner(), undo_until)
     }
 
-    fn now_ms(&self) -> u64 {
-        self.unix_ms().unwrap_or_else(|| self.pool.clock.unix_ms())
-    }
-
     fn deployment(&self) -> u64 {
         fingerprint(&["postgres", &self.prefix])
     }

@@ -19,6 +19,7 @@ use crate::{
 pub(super) const CASES: &[Case] = cases![
     inspector_counts_waiters_but_cannot_acquire,
     holders_are_reported_without_waiters,
+    holder_has_an_age_that_grows,
     force_release_frees_the_lock,
     force_release_spares_a_later_holder_with_the_same_identity,
     completions_can_be_listed_and_deleted,
@@ -45,6 +46,16 @@ async fn holders_are_reported_without_waiters(cx: &Context) {
     assert_eq!(all, [("x", "pod-a"), ("y", "pod-b")]);
     y.release().await.unwrap();
     assert_eq!(a.holder("y").await, Ok(None));
+}
+
+async fn holder_has_an_age_that_grows(cx: &Context) {
+    let (a, b) = cx.pair().await;
+    let _guard = a.acquire("lock").await.unwrap();
+
+    let listed = b.holders().await.unwrap()[0].1.requested_ago().expect("an age");
+    assert!(listed < HOUR, "{listed:?}");
+    let age = async || b.holder("lock").await.unwrap().unwrap().requested_ago();
+    eventually("a greater age", async || age().await > Some(listed)).await;
 }
 
 async fn force_release_frees_the_lock(cx: &Context) {

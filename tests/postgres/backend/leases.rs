@@ -98,3 +98,24 @@ async fn queued_acquisitions_stop_when_renewals_leave_no_room() {
     proxy.delay(SECOND / 8);
     crate::support::headroom::assert_burst_is_cut_short(&locker, 3_000).await;
 }
+
+#[tokio::test]
+async fn age_includes_the_wait_and_is_unknown_for_earlier_clients() {
+    let (server, locker) = start().await;
+    let age = async || locker.holder("a").await.unwrap().unwrap().requested_ago();
+
+    let first = locker.acquire("a").await.unwrap();
+    let (_second, ()) = tokio::join!(async { locker.acquire("a").await.unwrap() }, async {
+        sleep(SECOND).await;
+        drop(first);
+    });
+    // The margin covers an error in the client's sample of the server's clock.
+    assert!(age().await > Some(SECOND / 2));
+
+    // The random ID of an earlier client happens to have the current time where a dated ID has it.
+    server.sql(
+        "UPDATE quorumlock.locks SET owner =
+            ('12345678' || to_hex(date_part('epoch', now())::bigint) || 'b000000000000001')::uuid",
+    );
+    assert_eq!(age().await, None);
+}

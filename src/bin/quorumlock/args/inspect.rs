@@ -18,10 +18,11 @@ pub(crate) struct Format {
 /// Exits with status 1 if no matching lock is held. On Redis, omitting the name requires the +scan
 /// ACL permission, and counting waiters requires +zrange.
 ///
-/// A key that was set by hand has the holder "(unknown)". On Redis, AGE is the time since the
-/// holder first requested the lock, including its wait. It is empty for detached and resumed locks,
-/// and on other backends. WAITERS counts the waiters that are queued on the servers, but not those
-/// that poll or are queued inside a client. It is empty if the count is unknown.
+/// A key that was set by hand has the holder "(unknown)". AGE is the time since the holder first
+/// requested the lock, including its wait. It is empty for detached and resumed locks, and if the
+/// holder's version does not record that time. WAITERS counts the waiters that are queued on the
+/// servers, but not those that poll or are queued inside a client. It is empty if the count is
+/// unknown.
 ///
 /// With raw_lock_keys, a name or prefix is required. If nothing is found while a node is
 /// quarantined, a notice is printed; repeat the command after the quarantine.

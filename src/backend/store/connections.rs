@@ -30,7 +30,7 @@ const IDLE_POLL: Duration = Duration::from_millis(2);
 /// A shorter wait for a connection does not justify another slow lookup.
 const OPEN_AFTER: Duration = Duration::from_millis(250);
 /// A call that has waited this long may time out during its statement, which closes the connection.
-const LATE_AFTER: Duration = Duration::from_secs(1);
+const LATE_AFTER: Duration = Duration::from_secs(2);
 
 type Options<DB> = <<DB as Database>::Connection as Connection>::Options;
 

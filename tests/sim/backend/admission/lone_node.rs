@@ -138,3 +138,16 @@ async fn lone_node_that_has_had_a_marker_is_marked() {
     cluster.flush_scripts(0);
     assert_new_client_outwaits(&cluster, &guard).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn client_that_awaited_the_quorum_does_not_bootstrap() {
+    let (cluster, holder, guard) = held_lock().await;
+    cut_off(&holder);
+    restart_empty(&cluster, 0);
+    let next = patient().sim(&cluster).connect_lazy().unwrap();
+    sleep(SECS(2)).await;
+
+    (1..3).for_each(|node| cluster.restart(node));
+    let _next = next.acquire("r").await.unwrap();
+    assert!(guard.remaining().is_zero(), "two holders");
+}

@@ -78,7 +78,7 @@ async fn who_without_a_name_lists_the_locks_of_a_cluster() {
     assert_lists_and_frees(&cluster.url()).await;
 
     let seeds: Vec<_> = cluster.servers().iter().map(Server::addr).collect();
-    succeed(&format!("redis-cluster://{}", seeds.join(",")), &["who"]);
+    succeed(&format!("redis-cluster://{}", seeds.join(",")), &["status"]);
 }
 
 #[test]

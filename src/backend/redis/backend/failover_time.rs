@@ -8,6 +8,8 @@ const PROMOTION: Duration = Duration::from_secs(2);
 const TTL_PER_OUTAGE: u32 = 3;
 /// Sentinels ping the master once per second, so they cannot detect a failure reliably in less.
 const MIN_DOWN_AFTER: Duration = Duration::from_secs(1);
+/// A longer TTL would replace the loss of locks with a long quarantine after every failover.
+const MAX_ADVISED_TTL: Duration = Duration::from_secs(60);
 
 /// Returns a diagnostic warning if sentinels that wait for `down_after` fail over too late for `ttl`.
 pub(super) fn warning(down_after: Duration, ttl: Duration) -> Option<String> {
@@ -16,17 +18,26 @@ pub(super) fn warning(down_after: Duration, ttl: Duration) -> Option<String> {
         return None;
     }
 
-    let outage = ttl.checked_div(TTL_PER_OUTAGE).unwrap_or_default();
-    let fitting =
-        Duration::from_secs(outage.saturating_sub(PROMOTION).as_secs()).max(MIN_DOWN_AFTER);
+    let seconds = needed_ttl.as_secs_f64().ceil();
+    let mut remedies = Vec::new();
+    if down_after > MIN_DOWN_AFTER {
+        let outage = ttl.checked_div(TTL_PER_OUTAGE).unwrap_or_default();
+        let fitting = Duration::from_secs(outage.saturating_sub(PROMOTION).as_secs());
+        remedies.push(format!(
+            "run `SENTINEL SET <name> down-after-milliseconds {}` on every sentinel",
+            fitting.max(MIN_DOWN_AFTER).as_millis()
+        ));
+    }
+    if needed_ttl <= MAX_ADVISED_TTL {
+        remedies.push(format!(
+            "request that TTL in every program (`--ttl {seconds}s` in the CLI), and set max_ttl to match"
+        ));
+    }
     Some(format!(
-        "down-after-milliseconds is {}, so a crash of the master can end held locks with a TTL of {} s, \
-         and terminate the CLI's commands: run `SENTINEL SET <name> down-after-milliseconds {}` on every \
-         sentinel, or set ttl and max_ttl to {} s in every program",
+        "down-after-milliseconds is {}, so a crash of the master can end locks whose TTL is below \
+         {seconds} s, and terminate their commands: {}",
         down_after.as_millis(),
-        ttl.as_secs(),
-        fitting.as_millis(),
-        needed_ttl.as_secs_f64().ceil()
+        remedies.join(", or ")
     ))
 }
 
@@ -38,8 +49,15 @@ mod tests {
     fn each_recommended_value_ends_the_warning() {
         let seconds = Duration::from_secs;
         let text = warning(seconds(5), seconds(10)).unwrap();
-        assert!(text.contains("milliseconds 1000`") && text.contains("to 21 s"), "{text}");
+        assert!(text.contains("milliseconds 1000`") && text.contains("--ttl 21s"), "{text}");
         assert_eq!(warning(seconds(1), seconds(10)), None);
         assert_eq!(warning(seconds(5), seconds(21)), None);
+    }
+
+    #[test]
+    fn useless_remedies_are_omitted() {
+        let seconds = Duration::from_secs;
+        assert!(!warning(seconds(30), seconds(10)).unwrap().contains("--ttl"));
+        assert!(!warning(seconds(1), seconds(3)).unwrap().contains("SENTINEL SET"));
     }
 }

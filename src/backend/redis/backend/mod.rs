@@ -47,9 +47,9 @@ use crate::{
     },
     runtime::{Environment, Mutex},
     types::{
-        AcquireError, Answer, ConnectError, DEFAULT_TTL, Diagnosis, Drained, FailedAttempt,
-        FencingToken, Holder, Key, LockParams, NodeOutcome, NodeReports, OptionsError, OwnerId,
-        RawKeyError, Record, RecordCopying, Resource, ResumeError, Ticket, millis,
+        AcquireError, Answer, ConnectError, Diagnosis, Drained, FailedAttempt, FencingToken,
+        Holder, Key, LockParams, NodeOutcome, NodeReports, OptionsError, OwnerId, RawKeyError,
+        Record, RecordCopying, Resource, ResumeError, Ticket, millis,
     },
 };
 
@@ -68,6 +68,7 @@ pub(crate) struct RedisBackend {
     /// Consecutive locks with equal parameters share them, to save memory.
     last_params: Mutex<Arc<LockParams>>,
     node_timeout: Duration,
+    default_ttl: Duration,
     /// Whether an empty server would be mistaken for a new fleet.
     needs_persistence: bool,
 }
@@ -127,6 +128,7 @@ impl RedisBackend {
             restorer: OnceLock::new(),
             last_params: Mutex::new(Arc::new(defaults)),
             node_timeout,
+            default_ttl: ttl,
             needs_persistence,
         });
 
@@ -510,8 +512,7 @@ impl Backend for RedisBackend {
             let max_ttl = self.quorum.registry.max_ttl();
             diagnosis.warnings.extend(long_ttl::warning(diagnosis.recorded_ttl, max_ttl));
             if let Some(down_after) = diagnosis.down_after {
-                let ttl = max_ttl.unwrap_or_default().max(DEFAULT_TTL);
-                diagnosis.warnings.extend(failover_time::warning(down_after, ttl));
+                diagnosis.warnings.extend(failover_time::warning(down_after, self.default_ttl));
             }
             diagnosis
         })))

@@ -72,9 +72,10 @@ impl Endpoint {
         let endpoint = Self::parse(url)?;
         endpoint.standalone_name().map_err(|_| ConfigError::Url {
             url: redacted(url),
-            reason: "a Sentinel or Cluster deployment is one node: pass one URL to Locker::open or LockerBuilder::urls, \
+            reason: "a Sentinel or Cluster deployment is one node: use one URL instead of a list, \
                      with all seeds after a single scheme, as in redis-cluster://a:6379,b:6379 or \
-                     redis-sentinel://a:26379,b:26379/mymaster".to_owned(),
+                     redis-sentinel://a:26379,b:26379/mymaster"
+                .to_owned(),
         })?;
         Ok(endpoint)
     }
@@ -161,7 +162,8 @@ fn parse(text: &str) -> Result<Endpoint, String> {
 
     let rest = match kind {
         Kind::Sentinel => {
-            let rest = deployment_url::with_node_parameters(rest, SENTINEL_PORT);
+            let rest = deployment_url::without_name_fragment(rest);
+            let rest = deployment_url::with_node_parameters(&rest, SENTINEL_PORT);
             deployment_url::with_name_parameter(&rest)
         }
         Kind::Cluster => deployment_url::with_node_parameters(rest, PORT),
@@ -448,6 +450,7 @@ mod tests {
             ("redis-sentinel://u:p,w@a,b:1,[::1]/2?sentinelServiceName=m", sentinel),
             ("redis-sentinel://u:p,w@a,b:1,[::1]/2?sentinelMasterId=m", sentinel),
             ("redis+sentinel://u:p,w@a,b:1,[::1]/m/2", sentinel),
+            ("redis-sentinel://u:p,w@a,b:1,[::1]/2#m", sentinel),
             ("redis-sentinel://a/m", "redis-sentinel://a?sentinelServiceName=m"),
         ] {
             let settings = |url| {
@@ -465,6 +468,7 @@ mod tests {
             ("redis-cluster://:p,w/x@a", "percent-encoded"),
             ("redis-sentinel://a/m?sentinelServiceName=other", "different masters"),
             ("redis-sentinel://a/m&sentinelPassword=x", "separated by `&`"),
+            ("redis-sentinel://:p#w@a/m", "percent-encoded"),
             ("redis-sentinel://a,b/2", "add ?sentinelServiceName"),
         ] {
             let error = parse(url).err().unwrap();

@@ -1,5 +1,5 @@
 //! Rewrites the Sentinel and Cluster URLs of other clients, which list several seeds or name the
-//! master in the path.
+//! master in the path or the fragment.
 //!
 //! The functions take the text after the scheme. They leave doubtful input unchanged, so that the
 //! parser explains it.
@@ -65,4 +65,16 @@ pub(super) fn with_name_parameter(rest: &str) -> String {
             .then(|| Parts { path: database, ..parts }.join(&[format!("sentinelMasterId={name}")]))
     });
     rewritten.unwrap_or_else(|| rest.to_owned())
+}
+
+/// Moves the master's name from a fragment such as `#mymaster` into a parameter.
+///
+/// A `#` before an `@` or after a query may be part of a password.
+pub(super) fn without_name_fragment(rest: &str) -> String {
+    match rest.split_once('#') {
+        Some((url, name)) if !url.contains('?') && consists_of(name, ".-_") => {
+            format!("{url}?sentinelMasterId={name}")
+        }
+        Some(_) | None => rest.to_owned(),
+    }
 }

@@ -80,6 +80,7 @@ fn key_prefix_comes_from_the_option_the_variable_or_the_file() {
 
     for (file, variable, option, cause) in [
         ("", "", &[][..], "QUORUMLOCK_KEY_PREFIX is empty"),
+        ("", "a:\r", &[], "remove the spaces and control characters"),
         ("", "a:", &["--key-prefix", ""], "--key-prefix is empty"),
         ("key_prefix = 'b:'", "a:", &[], r#"is "a:", but key_prefix in the config file is "b:""#),
         ("existing_fleet = true", "a:", &[], "either new_fleet or existing_fleet"),

@@ -291,3 +291,14 @@ async fn client_refuses_a_retired_node_that_restarts_empty() {
     move_fleet(&new.urls(), &old.urls()).await.unwrap();
     until("the node to vote again", || forgotten.is_ready()).await;
 }
+
+#[test]
+fn given_prefix_is_not_dropped_for_the_old_config_file() {
+    let (old, new, folder) = (Fleet::start(1), Fleet::start(1), tempfile::tempdir().unwrap());
+    assert!(run(&old, &["run", "job", "true"]).status.success());
+    let file = folder.path().join("old.toml");
+    std::fs::write(&file, format!("nodes = [{:?}]", old[0].url())).unwrap();
+
+    let options = ["--yes", "--key-prefix", "a:", "--from-config", file.to_str().unwrap()];
+    assert_reset(&new, &options, 64, "set key_prefix in");
+}

@@ -21,7 +21,7 @@ use crate::{
 pub(crate) async fn reset(new: &Fleet, reset: Reset) -> Result<End, Failure> {
     let old = match (&reset.from, &reset.from_config) {
         (Some(urls), _) => new.with_nodes(urls),
-        (None, Some(file)) => Fleet::from_file(file)?,
+        (None, Some(file)) => new.predecessor(file)?,
         (None, None) => new.clone(),
     };
     let prepared = new.builder()?.prepare_reset(old.builder()?).await;

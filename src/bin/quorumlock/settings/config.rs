@@ -97,7 +97,7 @@ pub(crate) fn explain(error: &impl ToString) -> String {
         "danger_skip_verification = true in the config file's [tls] table",
     );
     if message.contains("NOAUTH") {
-        format!("{}; set password_file in the config file", message.trim_end_matches('.'))
+        format!("{}; or set password_file in the config file", message.trim_end_matches('.'))
     } else {
         message
     }

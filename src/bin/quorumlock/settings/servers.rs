@@ -39,6 +39,8 @@ pub(crate) struct Fleet {
     /// The name of each node, or empty if the nodes are identified by address.
     names: Vec<String>,
     password: String,
+    /// Whether the key prefix comes from the command line or the environment.
+    is_prefix_given: bool,
     config: Config,
 }
 
@@ -50,6 +52,7 @@ impl Fleet {
         let mut from_file = Self::from_named_or_default_file(named_file.as_ref())?;
 
         let variable = env::var(key_prefix::VARIABLE);
+        from_file.is_prefix_given = given.key_prefix.is_some() || variable.is_ok();
         let prefix = key_prefix::choose(given.key_prefix, variable, from_file.config.key_prefix);
         from_file.config.key_prefix = prefix.map_err(|why| invalid(&why))?;
 
@@ -98,7 +101,23 @@ impl Fleet {
         }
 
         let names: Vec<String> = config.named_nodes.keys().cloned().collect();
-        Ok(Self { nodes, max_ttl: config.max_ttl, names, password: config.password()?, config })
+        let password = config.password()?;
+        Ok(Self { nodes, max_ttl: config.max_ttl, names, password, is_prefix_given: false, config })
+    }
+
+    /// Loads the config file that the clients of this fleet have used so far.
+    pub(crate) fn predecessor(&self, file: &Path) -> Result<Self, Failure> {
+        let old = Self::from_file(file)?;
+        // Those clients may have been given the prefix too. A reset would then miss their locks.
+        if self.is_prefix_given && old.config.key_prefix.is_none() {
+            return Err(invalid(&format!(
+                "--key-prefix and {} do not apply to --from-config; set key_prefix in {} to the \
+                 prefix of the old clients (the default is \"quorumlock:\")",
+                key_prefix::VARIABLE,
+                file.display()
+            )));
+        }
+        Ok(old)
     }
 
     /// Returns the same settings for other nodes.

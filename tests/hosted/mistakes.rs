@@ -193,5 +193,10 @@ async fn reset_refuses_replicas_that_may_stand_for_the_old_fleet() {
     eventually("replication", LIMIT, || first.get(MARKER).is_some());
     first.ok(&["REPLICAOF", "NO", "ONE"]);
     master.ok(&["REPLICAOF", "127.0.0.1", &first.port().to_string()]);
-    assert_refused(old).await;
+    let error = urls(&new.url()).prepare_reset(urls(&old)).await.unwrap_err().to_string();
+    assert!(error.contains("stop it during the reset"), "{error}");
+
+    master.kill();
+    let plan = urls(&new.url()).prepare_reset(urls(&old)).await.unwrap();
+    assert_eq!(plan.unreachable().len(), 1);
 }

@@ -45,6 +45,8 @@ use crate::{
 
 /// The cause that is reported for a replica in the old list.
 const REPLICA: &str = "it is a replica; do not promote it while any client has the old list";
+const DEMOTED: &str = "it has become a replica; promote it again, or stop it during the reset, \
+    which then cannot copy its job records";
 
 /// The error returned when a fleet cannot be reset. The reset can be repeated once the cause is fixed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -315,6 +317,10 @@ async fn survey<'a>(
                 survey.unreachable.push((node.name().clone(), REPLICA.to_owned()));
                 replica = Some(node);
                 continue;
+            }
+
+            if !is_new && !info.is_master {
+                return Err(failed(node, DEMOTED).into());
             }
 
             let info = server.check(info)?;

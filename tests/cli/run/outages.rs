@@ -1,6 +1,6 @@
 //! `quorumlock run` after a server restart and during a stall.
 
-use std::{io::Read, process::Stdio, thread};
+use std::{fs, io::Read, process::Stdio, thread};
 
 use crate::{support::Proxy, *};
 
@@ -100,4 +100,29 @@ fn lead_and_wait_outlast_an_outage_but_not_a_wrong_password() {
     }
     let url = format!("redis://no:wrong@127.0.0.1:{}", fleet[0].port());
     assert_eq!(run(&fleet, &["lead", "--nodes", &url, "a", "true"]).status.code(), Some(69));
+}
+
+#[test]
+fn waiting_run_reports_a_server_that_refuses_writes() {
+    let fleet = Fleet::start(1);
+    assert!(run(&fleet, &["run", "setup", "true"]).status.success());
+    fleet[0].ok(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+
+    let folder = tempfile::tempdir().unwrap();
+    let runs = [("plain", MODES[0]), ("once", MODES[1])].map(|(name, mode)| {
+        let log = folder.path().join(name);
+        let stderr = fs::File::create(&log).unwrap();
+        (echo(&fleet, &["-w", "60s"], mode).stderr(stderr).spawn().unwrap(), log)
+    });
+    for (_, log) in &runs {
+        eventually("the message", LIMIT, || {
+            let stderr = fs::read_to_string(log).unwrap();
+            stderr.contains(r#"still waiting for "job""#) && stderr.contains("replicas")
+        });
+    }
+
+    fleet[0].ok(&["CONFIG", "SET", "min-replicas-to-write", "0"]);
+    for (mut child, _) in runs {
+        assert!(child.wait().unwrap().success());
+    }
 }

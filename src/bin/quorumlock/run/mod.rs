@@ -5,6 +5,7 @@ mod mode;
 mod messages;
 mod session;
 mod once_per;
+mod outage;
 mod outages;
 pub(crate) mod preview;
 pub(crate) mod cron;

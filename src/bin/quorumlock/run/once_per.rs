@@ -11,6 +11,7 @@ use tokio::{
 use super::{
     messages::{announce_wait, report_skip},
     mode::Mode,
+    outage::Outage,
     session::Session,
     wait::{Wait, denied, is_denied, no_quorum, node_states, wait_for_late_release},
 };
@@ -33,6 +34,7 @@ impl Session<'_> {
     pub(super) async fn once_per(&mut self, period: Duration, wait: Wait) -> Result<End, Failure> {
         let called = clock::now();
         let mut is_announced = false;
+        let mut outage = Outage::default();
         // The time since `called`, updated after each wait. If another run has succeeded in that time,
         // the next attempt skips the command, even if `period` has already passed.
         let mut waited = Duration::ZERO;
@@ -59,6 +61,7 @@ impl Session<'_> {
                 is_announced = true;
                 announce_wait(&self.locker, &self.task.name).await;
             }
+            outage.observe(&self.locker, &self.task.name);
             tokio::select! {
                 () = sleep(left.min(RETRY_INTERVAL)) => {}
                 signal = self.signals.next() => return Err(Failure::silent(End::by(signal))),

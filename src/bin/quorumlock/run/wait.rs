@@ -187,15 +187,16 @@ impl Wait {
 }
 
 fn cause_of_overrun(locker: &Locker) -> String {
-    let nodes = locker.nodes();
-    if nodes.iter().any(|node| matches!(node.state, NodeState::Quarantined { until: Some(_), .. }))
-    {
+    if is_quarantined(locker) {
         return YOUNG_SERVER.to_owned();
     }
+    format!("the client is still connecting [{}]", node_states(locker))
+}
 
-    let states: Vec<_> =
-        nodes.iter().map(|node| format!("{}: {}", node.node, node.state)).collect();
-    format!("the client is still connecting [{}]", states.join(", "))
+/// Whether any node is in a quarantine whose end is known.
+pub(super) fn is_quarantined(locker: &Locker) -> bool {
+    let mut states = locker.nodes().into_iter().map(|node| node.state);
+    states.any(|state| matches!(state, NodeState::Quarantined { until: Some(_), .. }))
 }
 
 /// Waits for the release of a failed attempt, which the next attempt would mistake for another holder.
@@ -279,12 +280,11 @@ pub(crate) fn is_denied(locker: &Locker) -> bool {
 
 /// Reports a missing quorum. The library's own message recommends methods that the command line does not have.
 pub(crate) fn no_quorum(locker: &Locker, name: &str, nodes: &str) -> Failure {
-    let is_quarantined = locker
-        .nodes()
-        .iter()
-        .any(|node| matches!(node.state, NodeState::Quarantined { until: Some(_), .. }));
-    let advice =
-        if is_quarantined { "; raise or omit -w to wait until the quarantine ends" } else { "" };
+    let advice = if is_quarantined(locker) {
+        "; raise or omit -w to wait until the quarantine ends"
+    } else {
+        ""
+    };
     Failure::new(
         End::NoQuorum,
         &format!("cannot acquire {name:?}: too few nodes can vote [{nodes}]{advice}"),

@@ -1,0 +1,40 @@
+//! Reports servers that keep a waiting run from its lock. Such a run would otherwise hang silently under cron.
+
+use std::time::Duration;
+
+use quorumlock::Locker;
+
+use super::wait::{is_quarantined, node_states};
+use crate::{
+    clock,
+    output::{failure::note, verbose::prints_warnings},
+};
+
+/// Shorter outages are routine, and any output makes cron send a mail.
+const REPORT_AFTER: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub(super) struct Outage {
+    since: Option<Duration>,
+    is_reported: bool,
+}
+
+impl Outage {
+    /// Prints one message per run, once too few nodes have voted for a while. A quarantine ends by itself.
+    pub(super) fn observe(&mut self, locker: &Locker, name: &str) {
+        if self.is_reported || prints_warnings() || locker.is_ready() || is_quarantined(locker) {
+            self.since = None;
+            return;
+        }
+
+        let now = clock::now();
+        if now.saturating_sub(*self.since.get_or_insert(now)) >= REPORT_AFTER {
+            self.is_reported = true;
+            note(&format!(
+                "still waiting for {name:?}, because too few nodes can vote [{}]; \
+                 run \"quorumlock doctor\"",
+                node_states(locker)
+            ));
+        }
+    }
+}

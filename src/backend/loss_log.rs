@@ -17,6 +17,7 @@ use crate::{
 /// How many losses of a burst get their own warning.
 const MAX_WARNINGS: u64 = 3;
 const BURST: Duration = Duration::from_secs(10);
+const SHORT_TTL: Duration = Duration::from_secs(1);
 
 /// The settings of a lock that can explain its expiry.
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,6 +58,8 @@ enum Cause<'a> {
     Blocked(Duration),
     /// Renewal has its own thread, and did not run for this long.
     Paused(Duration),
+    /// The TTL leaves no time for an ordinary delay.
+    ShortTtl(Duration),
     NotRenewed {
         failure: Option<&'a str>,
     },
@@ -88,6 +91,10 @@ impl fmt::Display for Cause<'_> {
                 f,
                 "renewal did not run for {stall:.1?}, because the process was paused or had no CPU \
                  time; prevent such pauses, or raise the TTL"
+            ),
+            Self::ShortTtl(ttl) => write!(
+                f,
+                "the lock expired before it could be renewed, because its TTL is only {ttl:?}; raise the TTL"
             ),
             Self::NotRenewed { failure } => {
                 f.write_str("the lock expired before it could be renewed")?;
@@ -193,6 +200,7 @@ impl LossLog {
         match self.heartbeat.stall(granted, ttl).filter(|stall| *stall >= ttl.div_f64(3.0)) {
             Some(stall) if self.has_dedicated_thread => Cause::Paused(stall),
             Some(stall) => Cause::Blocked(stall),
+            None if ttl < SHORT_TTL => Cause::ShortTtl(ttl),
             None => Cause::NotRenewed { failure: loss.failure.as_deref() },
         }
     }

@@ -195,6 +195,8 @@ pub(super) const NOT_FOUND: &str = "requested lease not found";
 pub(super) const EXISTS: &str = "lease already exists";
 /// The message for a missing permission, as opposed to invalid credentials.
 pub(super) const DENIED: &str = "permission denied";
+const DENIED_ADVICE: &str =
+    "the user's role needs readwrite on the whole key prefix, which `quorumlock doctor` names";
 /// Invalid argument, permission denied and unauthenticated. A retry would fail the same way.
 const FINAL: [i32; 3] = [3, 7, 16];
 
@@ -221,6 +223,9 @@ fn failure(error: &Error) -> NodeFailure {
 
     let message = status.message().to_owned();
     if FINAL.contains(&status.code().into()) && !is_stale_token(error) {
+        if message.contains(DENIED) {
+            return NodeFailure::Unfit { reason: format!("{message}; {DENIED_ADVICE}") };
+        }
         return NodeFailure::Unfit { reason: message };
     }
     NodeFailure::Rejected { message }

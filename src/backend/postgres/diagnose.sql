@@ -10,6 +10,8 @@ SELECT severity, message FROM (VALUES
         EXISTS (SELECT FROM pg_class, pg_options_to_table(reloptions)
             WHERE relnamespace = to_regnamespace('quorumlock')
                 AND CASE WHEN option_name = 'autovacuum_enabled' THEN NOT option_value::boolean END)),
+    ('warning', 'transactions of this role are read-only, so it cannot lock: set default_transaction_read_only = off',
+        current_setting('default_transaction_read_only') = 'on'),
     ('warning', 'new unqualified tables of this role go to the schema quorumlock: set its search_path to public',
         current_schema() = 'quorumlock' AND has_schema_privilege(to_regnamespace('quorumlock')::oid, 'CREATE')),
     ('warning', 'track_activities is off, so backends accumulate while a synchronous standby is missing: turn it on',

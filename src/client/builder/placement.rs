@@ -18,7 +18,8 @@ impl LockerBuilder {
     ///
     /// One blocked tokio worker can stall the timers of its whole runtime, which is why this is the
     /// default. The thread is named `quorumlock-io`, and logs to the `tracing` subscriber that was
-    /// current in `connect`.
+    /// current in `connect`. A subscriber that blocks therefore delays renewal: if its output can stall,
+    /// use a non-blocking writer.
     pub fn dedicated_thread(mut self) -> Self {
         self.placement = Placement::DedicatedThread;
         self

@@ -1,7 +1,8 @@
 //! Records the locks whose work this thread is polling. That work is cancelled when one of them ends,
 //! so its wait for the same lock could never succeed.
 //!
-//! Spawned tasks and joined siblings are polled outside the work, and may wait for the lock.
+//! Spawned tasks and joined siblings are polled outside the work, and may wait for the lock. The exceptions are
+//! the tasks of a `LocalSet` that the work drives, and a future that the work polls first and then passes on.
 
 use std::{cell::RefCell, ptr};
 

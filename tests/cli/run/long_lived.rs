@@ -101,6 +101,7 @@ fn command_that_cannot_start_is_refused_without_a_server() {
     for (program, status, cause) in [
         ("./missing", 127, "not found"),
         ("", 127, "not found"),
+        ("echo ran", 127, "remove the quotes"),
         ("plain", 126, "not executable"),
         ("./", 126, "directory"),
         ("./crlf", 127, r"interpreter /bin/sh\r"),

@@ -50,6 +50,13 @@ async fn expect(locker: &Locker, expected: &[&str]) {
 }
 
 #[tokio::test]
+async fn read_only_primary_is_reported() {
+    let doctor = Doctor::start(&[]).await;
+    doctor.reload("default_transaction_read_only = on");
+    doctor.expect(&["default_transaction_read_only = off"]).await;
+}
+
+#[tokio::test]
 async fn only_physical_standbys_count_as_asynchronous_replication() {
     let doctor = Doctor::start(&["wal_level=logical"]).await;
     let server = &doctor.server;

@@ -94,9 +94,9 @@ pub(super) fn of_statement(error: Error) -> StoreError {
             1045 | 1049 | 1054 | 1064 | 1071 | 1130 | 1176 | 1193 | 1251 | 1298 | 1305 | 1524
             | 1698 | 1709 | 1820 | 1862 | 3118 | 3159 | 3955 | 4150 | 4151,
         ) => StoreError::rejected(message),
-        Some(LOCK_WAIT_TIMEOUT) => {
-            StoreError::unwritable("another session, such as a backup, keeps the tables locked")
-        }
+        Some(LOCK_WAIT_TIMEOUT) => StoreError::unwritable(
+            "another session, such as a backup without --single-transaction, keeps the tables locked",
+        ),
         Some(TRANSACTION_IN_PROGRESS) => StoreError::unwritable(
             "the application has returned a connection to the pool in an open transaction",
         ),

@@ -102,7 +102,8 @@ impl Job {
                 self.name
             );
         }
-        format!("terminated the command because the lock {:?} {}", self.name, self.trouble.cause())
+        let cause = self.trouble.cause(self.ttl);
+        format!("terminated the command because the lock {:?} {cause}", self.name)
     }
 
     /// Waits until all of the command's processes have exited. Terminates them if `lock` is `None`.

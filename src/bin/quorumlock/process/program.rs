@@ -17,13 +17,17 @@ use crate::{exit::End, output::failure::Failure};
 const MAX_SHEBANG: u64 = 256;
 /// How many levels of interpreters are checked. A script can name itself.
 const MAX_DEPTH: u8 = 4;
+const NO_SHELL: &str = "; the command runs without a shell: remove the quotes, or use sh -c";
 
 /// Fails with the exit status that starting the command would produce.
 pub(crate) fn check_command(command: &[OsString]) -> Result<(), Failure> {
     let Some(program) = command.first() else { return Ok(()) };
     search(program, MAX_DEPTH).map_err(|error| {
-        let end = End::NotStarted { is_missing: error.kind() == ErrorKind::NotFound };
-        Failure::new(end, &format!("{}: {error}", program.to_string_lossy()))
+        let is_missing = error.kind() == ErrorKind::NotFound;
+        let program = program.to_string_lossy();
+        let is_command_line = is_missing && command.len() == 1 && program.contains(' ');
+        let advice = if is_command_line { NO_SHELL } else { "" };
+        Failure::new(End::NotStarted { is_missing }, &format!("{program}: {error}{advice}"))
     })
 }
 

@@ -1,6 +1,11 @@
 //! Remembers why a lock was not renewed. The cause can end with the command, as a dump's table locks do.
 
+use std::time::Duration;
+
 use quorumlock::{Locker, NodeState};
+
+/// A shorter TTL leaves no time for an ordinary delay.
+const SHORT_TTL: Duration = Duration::from_secs(1);
 
 /// What has endangered a lock since its latest renewal.
 #[derive(Debug, Default)]
@@ -37,7 +42,7 @@ impl Trouble {
     }
 
     /// Returns the cause and a next step, to follow the name of the lock.
-    pub(super) fn cause(&self) -> String {
+    pub(super) fn cause(&self, ttl: Duration) -> String {
         let nodes = match self.failing_nodes.as_slice() {
             [] => String::new(),
             failing => format!(" [{}]", failing.join("; ")),
@@ -46,6 +51,8 @@ impl Trouble {
             format!(
                 "was lost: the servers no longer have it{nodes}; unless an operator freed it, run \"quorumlock doctor\""
             )
+        } else if ttl < SHORT_TTL {
+            format!("was not renewed in time{nodes}: its TTL is only {ttl:?}; raise --ttl")
         } else if nodes.is_empty() {
             "was not renewed in time: the servers replied too slowly, or quorumlock was paused; -vv logs each failed renewal".to_owned()
         } else {

@@ -78,6 +78,21 @@ async fn partitioned_holder_names_the_state_of_each_node() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn very_short_ttl_is_named() {
+    let cluster = SimCluster::new(3);
+    let (client, locker) = process(&cluster).await;
+    let locker = locker.with_options(LockOptions::new().ttl(MS(300)));
+    let partition = async {
+        sleep(SECOND).await;
+        (0..2).for_each(|node| client.set_link(node, LinkFaults::partitioned()));
+    };
+    let warnings = warnings(async {
+        tokio::join!(run_until_lost(&locker), partition);
+    });
+    assert_one_warning(&warnings.await, &["TTL is only 300ms"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn paused_renewal_is_not_blamed_on_the_servers() {
     let cluster = SimCluster::new(3);
     for uses_store in [false, true] {

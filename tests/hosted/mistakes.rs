@@ -122,7 +122,7 @@ async fn cluster_is_misaddressed() {
     let alias = format!("localhost:{}", server.port());
     assert_advice_works(&[
         (server.url(), "use a single redis-cluster:// URL", url.clone()),
-        (format!("{url},redis-cluster://{alias}"), "pass one URL", format!("{url},{alias}")),
+        (format!("{url},redis-cluster://{alias}"), "use one URL", format!("{url},{alias}")),
     ])
     .await;
 }

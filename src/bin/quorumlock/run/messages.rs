@@ -7,7 +7,7 @@ use rustix::system::uname;
 use tokio::time::sleep;
 use tracing::Level;
 
-use super::{mode::Mode, outage::Outage, wait::node_states};
+use super::{mode::Mode, wait::node_states};
 use crate::{
     output::{
         failure::{note, note_if_interactive},
@@ -48,16 +48,11 @@ pub(super) async fn refusal(locker: &Locker, name: &str, mode: Mode) -> String {
     format!("cannot acquire {name:?}: {cause}{hint}")
 }
 
-/// Prints the reason for the wait after one second, and later that of an outage. Never resolves.
+/// Prints the reason for the wait after one second. Never resolves.
 pub(super) async fn report_waiting<T>(locker: &Locker, name: &str) -> T {
     sleep(Duration::from_secs(1)).await;
     announce_wait(locker, name).await;
-
-    let mut outage = Outage::default();
-    loop {
-        outage.observe(locker, name);
-        sleep(Duration::from_secs(1)).await;
-    }
+    std::future::pending().await
 }
 
 pub(super) async fn announce_wait(locker: &Locker, name: &str) {

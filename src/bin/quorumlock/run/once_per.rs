@@ -11,7 +11,6 @@ use tokio::{
 use super::{
     messages::{announce_wait, report_skip},
     mode::Mode,
-    outage::Outage,
     session::Session,
     wait::{Wait, denied, is_denied, no_quorum, node_states, wait_for_late_release},
 };
@@ -34,7 +33,6 @@ impl Session<'_> {
     pub(super) async fn once_per(&mut self, period: Duration, wait: Wait) -> Result<End, Failure> {
         let called = clock::now();
         let mut is_announced = false;
-        let mut outage = Outage::default();
         // The time since `called`, updated after each wait. If another run has succeeded in that time,
         // the next attempt skips the command, even if `period` has already passed.
         let mut waited = Duration::ZERO;
@@ -61,7 +59,6 @@ impl Session<'_> {
                 is_announced = true;
                 announce_wait(&self.locker, &self.task.name).await;
             }
-            outage.observe(&self.locker, &self.task.name);
             tokio::select! {
                 () = sleep(left.min(RETRY_INTERVAL)) => {}
                 signal = self.signals.next() => return Err(Failure::silent(End::by(signal))),
@@ -122,7 +119,7 @@ impl Session<'_> {
         waited: Duration,
         started_job: &mut Option<Job>,
     ) -> Result<OnceResult, Failure> {
-        let Self { locker, signals, task, .. } = self;
+        let Self { locker, signals, task, outage, .. } = self;
         // The two futures below need the signals one after the other, so they share a mutex.
         let shared_signals = Mutex::new(&mut *signals);
         // Nothing is sent on this channel. Dropping the sender announces the command's start.
@@ -132,7 +129,10 @@ impl Session<'_> {
         // returns `None` and unlocks the signals.
         let aborted = async {
             let mut signals = shared_signals.lock().await;
-            abort_reason(locker, &task.name, wait, &mut signals, command_starts).await
+            tokio::select! {
+                reason = abort_reason(locker, &task.name, wait, &mut signals, command_starts) => reason,
+                never = outage.report(locker, &task.name) => never,
+            }
         };
 
         // From then on, signals are forwarded to the command.

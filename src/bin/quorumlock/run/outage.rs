@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorumlock::Locker;
+use tokio::time::sleep;
 
 use super::wait::{is_quarantined, node_states};
 use crate::{
@@ -12,6 +13,7 @@ use crate::{
 
 /// Shorter outages are routine, and any output makes cron send a mail.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Outage {
@@ -20,8 +22,16 @@ pub(super) struct Outage {
 }
 
 impl Outage {
-    /// Prints one message per run, once too few nodes have voted for a while. A quarantine ends by itself.
-    pub(super) fn observe(&mut self, locker: &Locker, name: &str) {
+    /// Prints one message per run, once too few nodes have voted for a while. Never resolves.
+    pub(super) async fn report<T>(&mut self, locker: &Locker, name: &str) -> T {
+        loop {
+            self.observe(locker, name);
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    fn observe(&mut self, locker: &Locker, name: &str) {
+        // A quarantine ends by itself.
         if self.is_reported || prints_warnings() || locker.is_ready() || is_quarantined(locker) {
             self.since = None;
             return;

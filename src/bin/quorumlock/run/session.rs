@@ -9,6 +9,7 @@ use tokio::time::timeout;
 use super::{
     messages::{refusal, report_waiting, warn_of_long_ttl},
     mode::{Mode, acquire},
+    outage::Outage,
     wait::{Wait, denied, no_quorum, wait_for_late_release},
 };
 use crate::{
@@ -27,6 +28,7 @@ pub(super) struct Session<'a> {
     pub(super) locker: Locker,
     pub(super) signals: Signals,
     pub(super) task: &'a Task,
+    pub(super) outage: Outage,
     /// The exit status if the lock is already held.
     conflict_status: u8,
 }
@@ -66,7 +68,13 @@ impl<'a> Session<'a> {
         let options = |builder: LockerBuilder| {
             builder.ttl(ttl).node_timeout(part(ttl, 10)).renew_every(part(ttl, 4))
         };
-        Ok(Self { locker: wait.open(fleet, options)?, signals, task, conflict_status })
+        Ok(Self {
+            locker: wait.open(fleet, options)?,
+            signals,
+            task,
+            outage: Outage::default(),
+            conflict_status,
+        })
     }
 
     pub(super) async fn end(mut self, end: Result<End, Failure>) -> Result<End, Failure> {
@@ -79,13 +87,14 @@ impl<'a> Session<'a> {
 
     /// Runs the command under the lock or a semaphore permit.
     pub(super) async fn locked(&mut self, wait: Wait, mode: Mode) -> Result<End, Failure> {
-        let Self { locker, signals, task, .. } = self;
-        // A signal or a missing permission aborts the wait. `report_waiting` only prints, and never ends.
+        let Self { locker, signals, task, outage, .. } = self;
+        // A signal or a missing permission aborts the wait. The reports only print, and never end.
         let acquired = tokio::select! {
             acquired = acquire(locker, &task.name, mode, wait) => acquired,
             signal = signals.next() => return Err(Failure::silent(End::by(signal))),
             failure = denied(locker, &task.name) => return Err(failure),
             never = report_waiting(locker, &task.name) => never,
+            never = outage.report(locker, &task.name) => never,
         };
         let (lock, token) = match acquired {
             Ok(lock) => lock,

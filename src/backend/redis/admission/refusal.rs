@@ -93,14 +93,18 @@ impl Fleet {
         self.check_marker(index, view, observed)
     }
 
-    /// Whether a quorum of the servers is reachable and can be used as nodes.
+    /// Returns the observations of the servers that are reachable and can be used as nodes.
+    pub(super) fn usable<'a>(&self, view: &'a FleetView) -> Vec<&'a Observation> {
+        let usable = (0..self.names.len()).filter_map(|index| {
+            let observed = view.reachable(index)?;
+            let is_usable = !observed.info.is_loading && self.check(index, view, observed).is_ok();
+            is_usable.then_some(observed)
+        });
+        usable.collect()
+    }
+
     pub(super) fn has_usable_quorum(&self, view: &FleetView) -> bool {
-        let is_usable = |index: &usize| {
-            view.reachable(*index).is_some_and(|observed| {
-                !observed.info.is_loading && self.check(*index, view, observed).is_ok()
-            })
-        };
-        (0..self.names.len()).filter(is_usable).count() >= quorum(self.names.len())
+        self.usable(view).len() >= quorum(self.names.len())
     }
 
     /// Records the nodes that a reset has taken from this fleet or returned to it.

@@ -141,13 +141,29 @@ async fn lone_node_that_has_had_a_marker_is_marked() {
 
 #[tokio::test(start_paused = true)]
 async fn client_that_awaited_the_quorum_does_not_bootstrap() {
+    for (second_after, third_after) in [(SECS(2), MS(0)), (MS(500), MS(800))] {
+        let (cluster, holder, guard) = held_lock().await;
+        cut_off(&holder);
+        restart_empty(&cluster, 0);
+        let next = patient().sim(&cluster).connect_lazy().unwrap();
+        sleep(second_after).await;
+        cluster.restart(1);
+        sleep(third_after).await;
+        cluster.restart(2);
+
+        let _next = next.acquire("r").await.unwrap();
+        assert!(guard.remaining().is_zero(), "two holders: {second_after:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_that_awaits_the_quorum_stops_the_bootstrap_of_another() {
     let (cluster, holder, guard) = held_lock().await;
     cut_off(&holder);
     restart_empty(&cluster, 0);
-    let next = patient().sim(&cluster).connect_lazy().unwrap();
-    sleep(SECS(2)).await;
-
-    (1..3).for_each(|node| cluster.restart(node));
-    let _next = next.acquire("r").await.unwrap();
-    assert!(guard.remaining().is_zero(), "two holders");
+    let witness = cluster.client();
+    (1..3).for_each(|node| witness.set_link(node, LinkFaults::partitioned()));
+    let _locker = Locker::builder().sim_client(&witness).connect_lazy().unwrap();
+    sleep(SECS(3)).await;
+    assert_new_client_outwaits(&cluster, &guard).await;
 }

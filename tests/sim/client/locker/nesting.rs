@@ -129,6 +129,17 @@ async fn siblings_spawned_tasks_permits_and_tries_are_not_nested() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn local_task_that_the_work_drives_is_not_nested() {
+    let locker = Locker::open("memory://").await.unwrap();
+    let local = tokio::task::LocalSet::new();
+    let guard = locker.acquire("x").await.unwrap();
+    let task = local.spawn_local(async move { locker.acquire("x").await.map(drop) });
+    guard.run(local.run_until(sleep(SECOND))).await.unwrap();
+    drop(guard);
+    local.run_until(task).await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn timeout_names_the_holder() {
     let cluster = quorumlock::sim::SimCluster::new(3);
     let store = quorumlock::store::MemoryStore::new();

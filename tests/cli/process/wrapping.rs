@@ -162,3 +162,11 @@ fn options_of_flock_work_or_are_explained() {
     assert_eq!(text(&output.stdout), "y\n9\n64\n64\n64\nread\n", "{output:?}");
     assert!(text(&output.stderr).contains("pass --read here"), "{output:?}");
 }
+
+#[test]
+fn quoted_command_line_gets_advice() {
+    let fleet = Fleet::start(1);
+    let output = run(&fleet, &["run", "job", "echo ran"]);
+    assert_eq!(output.status.code(), Some(127), "{output:?}");
+    assert!(text(&output.stderr).contains("remove the quotes"), "{output:?}");
+}

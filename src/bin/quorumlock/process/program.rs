@@ -24,11 +24,16 @@ pub(crate) fn check_command(command: &[OsString]) -> Result<(), Failure> {
     let Some(program) = command.first() else { return Ok(()) };
     search(program, MAX_DEPTH).map_err(|error| {
         let is_missing = error.kind() == ErrorKind::NotFound;
-        let program = program.to_string_lossy();
-        let is_command_line = is_missing && command.len() == 1 && program.contains(' ');
-        let advice = if is_command_line { NO_SHELL } else { "" };
-        Failure::new(End::NotStarted { is_missing }, &format!("{program}: {error}{advice}"))
+        Failure::new(End::NotStarted { is_missing }, &explain_failed_start(program, &error))
     })
+}
+
+/// Returns the message for a program that cannot be started.
+pub(super) fn explain_failed_start(program: &OsStr, error: &io::Error) -> String {
+    let program = program.to_string_lossy();
+    let is_command_line = error.kind() == ErrorKind::NotFound && program.contains(' ');
+    let advice = if is_command_line { NO_SHELL } else { "" };
+    format!("{program:.1000}: {error}{advice}")
 }
 
 /// Like `execvp`, skips the entries of `PATH` that cannot be executed.

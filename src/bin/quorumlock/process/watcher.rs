@@ -25,6 +25,7 @@ use tokio::{
 
 use super::{
     deadlines::Limits,
+    program::explain_failed_start,
     protocol::{Channel, Report, Request},
     scope::{Daemons, Scope},
     signals::{self, Received, TERMINATION_SIGNALS},
@@ -138,8 +139,7 @@ impl Watcher {
                 self.channel.send(&Report::Started);
             }
             Err(error) => {
-                self.channel
-                    .send(&Report::Note(format!("{:.1000}: {error}", program.to_string_lossy())));
+                self.channel.send(&Report::Note(explain_failed_start(program, &error)));
                 self.end =
                     Some(End::NotStarted { is_missing: error.kind() == io::ErrorKind::NotFound });
                 self.scope.leave();

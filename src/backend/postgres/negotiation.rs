@@ -22,6 +22,9 @@ use super::{
 };
 use crate::runtime::race::Progress;
 
+/// How tokio-postgres rejects a standby or a read-only primary.
+const READ_ONLY: &str = "database does not allow writes";
+
 pub(super) struct Opened {
     pub(super) connection: Connection,
     pub(super) is_read_only: bool,
@@ -122,7 +125,11 @@ pub(super) fn hide_password(cause: String, config: &Config) -> String {
 }
 
 fn refusal(error: &Error) -> Refusal {
-    Refusal { cause: describe(error), progress: progress(error) }
+    let mut cause = describe(error);
+    if cause.ends_with(READ_ONLY) {
+        cause.push_str("; use the primary's address, or turn off default_transaction_read_only");
+    }
+    Refusal { cause, progress: progress(error) }
 }
 
 fn progress(error: &Error) -> Progress {

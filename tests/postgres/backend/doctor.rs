@@ -53,7 +53,12 @@ async fn expect(locker: &Locker, expected: &[&str]) {
 async fn read_only_primary_is_reported() {
     let doctor = Doctor::start(&[]).await;
     doctor.reload("default_transaction_read_only = on");
-    doctor.expect(&["default_transaction_read_only = off"]).await;
+    doctor.expect(&["no lock can be granted"]).await;
+    assert_eq!(doctor.app.diagnose().await[0].problems.len(), 1);
+
+    let url = doctor.server.tcp_url();
+    let error = builder(&url).connect_timeout(SECOND * 2).connect().await.unwrap_err().to_string();
+    assert!(error.contains("turn off default_transaction_read_only"), "{error}");
 }
 
 #[tokio::test]

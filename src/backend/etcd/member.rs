@@ -196,7 +196,7 @@ pub(super) const EXISTS: &str = "lease already exists";
 /// The message for a missing permission, as opposed to invalid credentials.
 pub(super) const DENIED: &str = "permission denied";
 const DENIED_ADVICE: &str =
-    "the user's role needs readwrite on the whole key prefix, which `quorumlock doctor` names";
+    "the user's role needs readwrite on the whole key prefix (by default, \"quorumlock/\")";
 /// Invalid argument, permission denied and unauthenticated. A retry would fail the same way.
 const FINAL: [i32; 3] = [3, 7, 16];
 

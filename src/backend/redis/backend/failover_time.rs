@@ -30,7 +30,8 @@ pub(super) fn warning(down_after: Duration, ttl: Duration) -> Option<String> {
     }
     if needed_ttl <= MAX_ADVISED_TTL {
         remedies.push(format!(
-            "request that TTL in every program (`--ttl {seconds}s` in the CLI), and set max_ttl to match"
+            "request that TTL in every program (`--ttl {seconds}s` in the CLI), and set max_ttl to match \
+             (`quorumlock doctor` cannot see that TTL, and still warns)"
         ));
     }
     Some(format!(

@@ -319,7 +319,8 @@ async fn survey<'a>(
                 continue;
             }
 
-            if !is_new && !info.is_master {
+            // A single node matches under any name, so its master's address can replace it.
+            if !is_new && !info.is_master && list.nodes.len() > 1 {
                 return Err(failed(node, DEMOTED).into());
             }
 

@@ -78,15 +78,24 @@ async fn replicas_are_listed() {
 }
 
 #[tokio::test]
-async fn most_listed_nodes_are_unusable() {
-    let stopped = [Server::start(), Server::start()];
-    let protected = [(); 2].map(|()| Server::with_args(&["--requirepass", "secret"]));
-    stopped.iter().for_each(Server::kill);
+async fn most_listed_nodes_are_down() {
+    let [server, first, second] = &[(); 3].map(|()| Server::start());
+    first.kill();
+    second.kill();
+    let mistaken = list(&[server, first, second]);
 
-    for ([first, second], cause) in [(&stopped, "Connection refused"), (&protected, "password")] {
-        let server = Server::start();
-        assert_advice_works(&[(list(&[&server, first, second]), cause, server.url())]).await;
-    }
+    // The other servers may have held locks, so the list is stored.
+    let client = urls(&mistaken).ttl(SECOND * 2).connect_lazy().unwrap();
+    let is_admitted = || server.get(MARKER).is_some_and(|text| text.contains("state: admitted"));
+    eventually_async("the server's admission", LIMIT, is_admitted).await;
+    client.shutdown().await;
+
+    assert_advises(|| urls(&server.url()), "fleet reset --nodes NEW_URLS --from OLD_URLS").await;
+    assert_meets_deadline(async || {
+        reset(server, &mistaken).await.map(drop).map_err(|error| error.to_string())
+    })
+    .await;
+    assert_eq!(lock(urls(&server.url())).await, Ok(()));
 }
 
 #[tokio::test]

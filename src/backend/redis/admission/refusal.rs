@@ -93,18 +93,20 @@ impl Fleet {
         self.check_marker(index, view, observed)
     }
 
-    /// Returns the observations of the servers that are reachable and can be used as nodes.
-    pub(super) fn usable<'a>(&self, view: &'a FleetView) -> Vec<&'a Observation> {
-        let usable = (0..self.names.len()).filter_map(|index| {
-            let observed = view.reachable(index)?;
-            let is_usable = !observed.info.is_loading && self.check(index, view, observed).is_ok();
-            is_usable.then_some(observed)
-        });
-        usable.collect()
+    /// Checks each server that is reachable and has loaded its data.
+    fn check_all(&self, view: &FleetView) -> impl Iterator<Item = Result<(), Refusal>> {
+        (0..self.names.len()).filter_map(|index| {
+            let observed = view.reachable(index).filter(|observed| !observed.info.is_loading)?;
+            Some(self.check(index, view, observed))
+        })
     }
 
     pub(super) fn has_usable_quorum(&self, view: &FleetView) -> bool {
-        self.usable(view).len() >= quorum(self.names.len())
+        self.check_all(view).filter(Result::is_ok).count() >= quorum(self.names.len())
+    }
+
+    pub(super) fn has_refused_node(&self, view: &FleetView) -> bool {
+        self.check_all(view).any(|result| result.is_err())
     }
 
     /// Records the nodes that a reset has taken from this fleet or returned to it.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorumlock::{
-    LockGuard, Locker, LockerBuilder, NodeState,
+    LockGuard, Locker, LockerBuilder,
     sim::{LinkFaults, SimClient, SimCluster},
 };
 use tokio::time::sleep;
@@ -21,34 +21,6 @@ fn partly_started(nodes: usize, running: usize) -> SimCluster {
     let cluster = SimCluster::new(nodes);
     (running..nodes).for_each(|node| cluster.crash(node));
     cluster
-}
-
-#[tokio::test(start_paused = true)]
-async fn list_without_a_quorum_stores_nothing() {
-    for settings in [Locker::builder, || Locker::builder().new_fleet()] {
-        for (nodes, running) in [(2, 1), (3, 1), (5, 2)] {
-            let cluster = partly_started(nodes, running);
-            let locker = settings().sim(&cluster).connect_lazy().unwrap();
-            let observer = settings().sim(&cluster).inspect_only().connect_lazy().unwrap();
-            settings().sim(&cluster).connect().await.unwrap_err();
-            sleep(SECS(30)).await;
-
-            assert!((0..running).all(|node| cluster.keys(node).is_empty()), "{nodes} nodes");
-            let state = locker.nodes().remove(0).state;
-            assert!(matches!(state, NodeState::Quarantined { until: None, .. }), "{state}");
-            assert_eq!(observer.nodes().remove(0).state, state);
-            let error = locker.try_acquire("r").await.unwrap_err().to_string();
-            assert!(error.contains("a majority of the listed nodes"), "{error}");
-        }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn silent_nodes_do_not_count_as_usable() {
-    let cluster = SimCluster::new(3);
-    (1..3).for_each(|node| cluster.freeze(node));
-    Locker::builder().sim(&cluster).connect().await.unwrap_err();
-    assert!(cluster.keys(0).is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -100,7 +72,7 @@ fn restart_empty(cluster: &SimCluster, node: usize) {
 async fn visit(cluster: &SimCluster, settings: LockerBuilder) {
     let process = cluster.client();
     let _locker = settings.sim_client(&process).connect_lazy().unwrap();
-    sleep(MS(500)).await;
+    sleep(MS(1500)).await;
     process.kill();
 }
 
@@ -140,30 +112,26 @@ async fn lone_node_that_has_had_a_marker_is_marked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn client_that_awaited_the_quorum_does_not_bootstrap() {
-    for (second_after, third_after) in [(SECS(2), MS(0)), (MS(500), MS(800))] {
-        let (cluster, holder, guard) = held_lock().await;
-        cut_off(&holder);
-        restart_empty(&cluster, 0);
-        let next = patient().sim(&cluster).connect_lazy().unwrap();
-        sleep(second_after).await;
-        cluster.restart(1);
-        sleep(third_after).await;
-        cluster.restart(2);
-
-        let _next = next.acquire("r").await.unwrap();
-        assert!(guard.remaining().is_zero(), "two holders: {second_after:?}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn client_that_awaits_the_quorum_stops_the_bootstrap_of_another() {
+async fn new_client_marks_a_lone_node_if_the_others_are_down() {
     let (cluster, holder, guard) = held_lock().await;
     cut_off(&holder);
     restart_empty(&cluster, 0);
-    let witness = cluster.client();
-    (1..3).for_each(|node| witness.set_link(node, LinkFaults::partitioned()));
-    let _locker = Locker::builder().sim_client(&witness).connect_lazy().unwrap();
-    sleep(SECS(3)).await;
+    visit(&cluster, Locker::builder()).await;
+    assert_new_client_outwaits(&cluster, &guard).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_client_marks_a_lone_node_if_the_others_are_silent() {
+    let (cluster, holder, guard) = held_lock().await;
+    cut_off(&holder);
+    restart_empty(&cluster, 0);
+    let visitor = cluster.client();
+    (1..3).for_each(|node| cluster.restart(node));
+    (1..3).for_each(|node| cluster.freeze(node));
+    let _locker = Locker::builder().sim_client(&visitor).connect_lazy().unwrap();
+    sleep(MS(1500)).await;
+    visitor.kill();
+
+    (1..3).for_each(|node| cluster.crash(node));
     assert_new_client_outwaits(&cluster, &guard).await;
 }

@@ -74,10 +74,9 @@ fn used_or_unreachable_node_prevents_bootstrap() {
 #[test]
 fn first_marker_awaits_a_usable_quorum() {
     type Change = fn(&mut Inspection);
-    let changes: [(&str, Change); 5] = [
+    let changes: [(&str, Change); 4] = [
         ("replica", |info| info.is_master = false),
         ("Cluster node", |info| info.is_cluster = true),
-        ("loading", |info| info.is_loading = true),
         ("alias", |info| info.run_id = "run 0".to_owned()),
         ("another list", |info| info.marker = Some(Case::fresh(2).marker(1).to_string())),
     ];
@@ -93,12 +92,20 @@ fn first_marker_awaits_a_usable_quorum() {
 }
 
 #[test]
-fn waiting_marker_on_another_node_ends_the_wait_for_a_quorum() {
-    let mut case = Case::fresh(5);
-    (2..5).for_each(|index| case.away(index));
-    assert_eq!(case.verdict(0, MS(0)), Verdict::AwaitQuorum);
-    case.mark(1, MS(0), &Marker { state: MarkState::Waiting, ..case.marker(1) });
-    assert_eq!(case.written(0, MS(0)).state, MarkState::Waiting);
+fn any_sign_of_use_ends_the_wait_for_a_quorum() {
+    type Sign = fn(&mut Case);
+    let signs: [Sign; 3] = [
+        |case| case.mark(1, MS(0), &Marker { state: MarkState::Waiting, ..case.marker(1) }),
+        |case| case.fleet.is_existing = true,
+        |case| case.change(0, MS(0), |info| info.had_marker = true),
+    ];
+    for sign in signs {
+        let mut case = Case::fresh(5);
+        (2..5).for_each(|index| case.change(index, MS(0), |info| info.is_master = false));
+        assert_eq!(case.verdict(0, MS(0)), Verdict::AwaitQuorum);
+        sign(&mut case);
+        assert_eq!(case.written(0, MS(0)).state, MarkState::Waiting);
+    }
 }
 
 #[test]

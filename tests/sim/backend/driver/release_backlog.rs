@@ -1,6 +1,10 @@
 //! Bursts of releases, and links with little bandwidth.
 
-use futures::{StreamExt, future::join_all, stream};
+use futures::{
+    StreamExt,
+    future::{join_all, try_join_all},
+    stream,
+};
 use quorumlock::{LockGuard, Locker, RunError, sim::SimCluster};
 use tokio::time::sleep;
 
@@ -39,6 +43,21 @@ async fn backlog_of_releases_refuses_no_call() {
         let other = connect_with(&cluster, new_fleet().ttl(MINUTE)).await;
         Box::pin(assert_backlog_refuses_no_call(&locker, &other)).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn search_finds_a_permit_behind_a_backlog_of_releases() {
+    let cluster = batching(1);
+    let (process, locker) = process(&cluster).await;
+    let other = connect_with(&cluster, new_fleet()).await;
+    // Taken first, so that the client has to read the slots to find it again.
+    let permit = locker.permit("pool", 32).await.unwrap();
+    let _others = try_join_all((1..32).map(|_| other.permit("pool", 32))).await.unwrap();
+    let backlog = take(&locker, 2_000, 200).await;
+
+    set_round_trip(&cluster, &process, 20);
+    drop((backlog, permit));
+    let _permit = locker.try_permit("pool", 32).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -104,7 +123,8 @@ async fn releases_keep_pace_with_acquisitions_on_a_very_distant_node() {
     const TASKS: usize = 400;
     let cluster = batching(1);
     let (process, locker) = process(&cluster).await;
-    set_round_trip(&cluster, &process, 600);
+    // Replies this slow never enlarge the release window.
+    set_round_trip(&cluster, &process, 900);
     let churn = async |task: usize| {
         for round in 0..8 {
             drop(locker.acquire(&format!("{task}-{round}")).await.unwrap());

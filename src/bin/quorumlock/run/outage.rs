@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorumlock::Locker;
 use tokio::time::sleep;
 
-use super::wait::{is_quarantined, node_states};
+use super::wait::{is_busy_file, is_quarantined, node_states};
 use crate::{
     clock,
     output::{failure::note, verbose::prints_warnings},
@@ -31,8 +31,9 @@ impl Outage {
     }
 
     fn observe(&mut self, locker: &Locker, name: &str) {
-        // A quarantine ends by itself.
-        if self.is_reported || prints_warnings() || locker.is_ready() || is_quarantined(locker) {
+        // A quarantine ends by itself, and so does the wait for a turn on an SQLite file.
+        let is_routine = locker.is_ready() || is_quarantined(locker) || is_busy_file(locker);
+        if is_routine || self.is_reported || prints_warnings() {
             self.since = None;
             return;
         }

@@ -242,7 +242,7 @@ async fn pause_while_busy(locker: &Locker, deadline: Duration) -> bool {
 }
 
 /// Whether the store is an SQLite file with a recent commit. Only such a node is named after a regular file.
-fn is_busy_file(locker: &Locker) -> bool {
+pub(super) fn is_busy_file(locker: &Locker) -> bool {
     let names = locker.nodes().into_iter().map(|status| status.node);
     // With write-ahead logging, commits change only the log.
     names

@@ -8,7 +8,7 @@ use crate::{
     backend::redis::protocol::{
         FleetKeys, Inspection, Marker, Server, server_info::MIN_REDIS_VERSION,
     },
-    types::{NodeName, quorum},
+    types::{NodeName, blocking, quorum},
 };
 
 /// Why a server cannot be a node.
@@ -102,11 +102,12 @@ impl Fleet {
     }
 
     pub(super) fn has_usable_quorum(&self, view: &FleetView) -> bool {
-        self.check_all(view).filter(Result::is_ok).count() >= quorum(self.names.len())
+        self.check_all(view).flatten().count() >= quorum(self.names.len())
     }
 
-    pub(super) fn has_refused_node(&self, view: &FleetView) -> bool {
-        self.check_all(view).any(|result| result.is_err())
+    /// Whether too many servers are refused for the others to form a quorum.
+    pub(super) fn is_quorum_refused(&self, view: &FleetView) -> bool {
+        self.check_all(view).filter(Result::is_err).count() >= blocking(self.names.len())
     }
 
     /// Records the nodes that a reset has taken from this fleet or returned to it.

@@ -87,6 +87,10 @@ fn first_marker_awaits_a_usable_quorum() {
         case.view.nodes[2] = None;
         assert_eq!(case.verdict(0, MS(0)), Verdict::Unknown, "{what}");
         case.away(2);
+        assert_eq!(case.written(0, MS(0)).state, MarkState::Waiting, "{what}");
+
+        let mut case = Case::fresh(3);
+        (1..3).for_each(|index| case.change(index, MS(0), change));
         assert_eq!(case.verdict(0, WAIT), Verdict::AwaitQuorum, "{what}");
     }
 }

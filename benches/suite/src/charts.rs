@@ -7,6 +7,7 @@ use plotters::{
 };
 
 use crate::{
+    concurrent_sql::UPDATE,
     dataset::{Dataset, ETCD_SERVICE, OURS, with_unit},
     deployments,
     error::Failure,
@@ -156,10 +157,7 @@ pub fn latency(data: &Dataset) -> Svg {
         &[("quorumlock, run", PRIMARY), ("alternative", PEER)],
         vec![
             ("Redis", redis),
-            (
-                "PostgreSQL, with fsync",
-                panel(postgres::NAME, &[OURS, postgres::UPDATE, postgres::ADVISORY]),
-            ),
+            ("PostgreSQL, with fsync", panel(postgres::NAME, &[OURS, UPDATE, postgres::ADVISORY])),
             ("etcd, 3 members, with fsync", panel("etcd", &[OURS, ETCD_SERVICE])),
         ],
     )

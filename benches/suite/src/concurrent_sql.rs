@@ -7,9 +7,9 @@ use crate::{
     deployments::alternate_groups,
     locker::{AnyLocker, Kind, TTL},
     plan::Plan,
-    postgres::UPDATE,
 };
 
+pub const UPDATE: &str = "conditional UPDATE";
 const TASKS: usize = 64;
 
 /// The baseline gets a connection per task, so that the server can group all their commits.

@@ -6,12 +6,11 @@ use tokio::sync::Mutex;
 
 use crate::{
     baselines::sqlx::LeaseTable,
-    concurrent_sql,
+    concurrent_sql::{self, UPDATE},
     dataset::Dataset,
     deployments::alternate,
     locker::{AnyLocker, Kind, TTL},
     plan::{Plan, runtime},
-    postgres::UPDATE,
     support::mysql::{self, MySql},
 };
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use self::Limit::{AtLeast, AtMost};
 use crate::{
+    concurrent_sql::UPDATE,
     counts::{self, INSTRUCTIONS},
     dataset::{Dataset, Metric, OURS, with_unit},
     held_locks, latency,
@@ -60,21 +61,14 @@ fn relative(data: &Dataset) -> Vec<String> {
     add(zones::NAME, zones::SINGLE, PAIRS, dropped, rslock, AtLeast(1.8));
     add(zones::NAME, zones::SINGLE, PAIRS, OURS, rslock, AtLeast(0.93));
     add(zones::NAME, zones::QUORUM, PAIRS, OURS, rslock, AtLeast(1.5));
-    add(postgres::NAME, postgres::UNCONTENDED, PAIRS, on_runtime, postgres::UPDATE, AtLeast(0.9));
+    add(postgres::NAME, postgres::UNCONTENDED, PAIRS, on_runtime, UPDATE, AtLeast(0.9));
     for store in [stores::SQLITE, stores::MYSQL] {
-        add(stores::NAME, store, PAIRS, OURS, postgres::UPDATE, AtLeast(0.5));
+        add(stores::NAME, store, PAIRS, OURS, UPDATE, AtLeast(0.5));
     }
-    add(postgres::NAME, postgres::CONCURRENT, PAIRS, OURS, postgres::UPDATE, AtLeast(1.0));
-    add(stores::NAME, stores::MYSQL_CONCURRENT, PAIRS, OURS, postgres::UPDATE, AtLeast(1.0));
+    add(postgres::NAME, postgres::CONCURRENT, PAIRS, OURS, UPDATE, AtLeast(1.0));
+    add(stores::NAME, stores::MYSQL_CONCURRENT, PAIRS, OURS, UPDATE, AtLeast(1.0));
     for subject in [OURS, postgres::LISTENING] {
-        add(
-            postgres::NAME,
-            postgres::CONTENDED,
-            postgres::HANDOFFS,
-            subject,
-            postgres::UPDATE,
-            AtLeast(1.5),
-        );
+        add(postgres::NAME, postgres::CONTENDED, postgres::HANDOFFS, subject, UPDATE, AtLeast(1.5));
     }
     for nodes in overload::NODES {
         let memory = |tasks: usize| {

@@ -11,7 +11,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use self::server::Postgres;
 use crate::{
     baselines::postgres::{self as baseline, Baseline},
-    concurrent_sql,
+    concurrent_sql::{self, UPDATE},
     contention::ACQUISITIONS,
     dataset::{Dataset, Metric, OURS},
     deployments::alternate,
@@ -23,7 +23,6 @@ pub mod server;
 
 pub const NAME: &str = "postgres";
 pub const LISTENING: &str = "quorumlock, listen_url";
-pub const UPDATE: &str = "conditional UPDATE";
 pub const ADVISORY: &str = "pg_advisory_lock";
 pub const UNCONTENDED: &str = "1 task";
 pub const CONCURRENT: &str = "64 tasks";

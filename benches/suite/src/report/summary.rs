@@ -1,6 +1,7 @@
 //! The report's conclusions, computed from the results.
 
 use crate::{
+    concurrent_sql::UPDATE,
     contention::{self, ACQUISITIONS, WAIT_P99},
     dataset::{Dataset, ETCD_SERVICE, Metric, OURS, with_unit},
     failing, latency,
@@ -171,9 +172,9 @@ pub fn comparison(data: &Dataset) -> Option<String> {
     for metric in [ACQUISITIONS, WAIT_P99] {
         add("One contended lock", contention::NAME, &contention::setting(10, 1), metric, RSLOCK);
     }
-    add("PostgreSQL", postgres::NAME, postgres::UNCONTENDED, PAIRS, postgres::UPDATE);
-    add("PostgreSQL", postgres::NAME, postgres::CONCURRENT, PAIRS, postgres::UPDATE);
-    add("Store", stores::NAME, stores::MYSQL_CONCURRENT, PAIRS, postgres::UPDATE);
+    add("PostgreSQL", postgres::NAME, postgres::UNCONTENDED, PAIRS, UPDATE);
+    add("PostgreSQL", postgres::NAME, postgres::CONCURRENT, PAIRS, UPDATE);
+    add("Store", stores::NAME, stores::MYSQL_CONCURRENT, PAIRS, UPDATE);
     add("etcd", "etcd", "64 tasks", PAIRS, ETCD_SERVICE);
     (!lines.is_empty()).then(|| {
         format!(

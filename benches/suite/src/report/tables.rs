@@ -2,6 +2,7 @@
 
 use self::Column::{Named, Of, Ours, OwnRatio, Ratio};
 use crate::{
+    concurrent_sql::UPDATE,
     contention::{self, ACQUISITIONS, WAIT_P99},
     counts::{self, INSTRUCTIONS},
     dataset::{Dataset, ETCD_SERVICE, Metric, OURS, with_unit},
@@ -9,7 +10,7 @@ use crate::{
     locker::Kind,
     measure::{FAILED, P50, PAIRS, SERVER_CPU},
     memory, overload,
-    postgres::{self, ADVISORY, HANDOFFS, UPDATE},
+    postgres::{self, ADVISORY, HANDOFFS},
     profile, renewals, second_round, sharding, shared, stores, uncontended, wide_area, zones,
     zones_load,
 };

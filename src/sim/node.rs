@@ -141,11 +141,11 @@ impl Link for SimLink {
         }
     }
 
-    fn most_together(&self) -> usize {
+    fn max_batch(&self) -> usize {
         self.max_batch
     }
 
-    fn call_together(
+    fn call_batch(
         &self,
         operations: Vec<Operation>,
         marker_id: &AdmissionEpoch,
@@ -163,7 +163,7 @@ impl Link for SimLink {
     /// Inspects the server, and waits up to `limit` for its reply. With Sentinel or Cluster, the
     /// peers must then confirm that it is still the master, and the result includes the failover
     /// epoch.
-    fn look(
+    fn inspect(
         &self,
         keys: &FleetKeys,
         scope: InspectionScope,

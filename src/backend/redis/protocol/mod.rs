@@ -157,12 +157,12 @@ pub trait Link: sealed::Sealed + Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Vec<Option<(String, Duration)>>, NodeFailure>>;
 
     /// Returns the maximum batch size.
-    fn most_together(&self) -> usize;
+    fn max_batch(&self) -> usize;
 
     /// Executes a batch of operations atomically, and returns their outcomes in execution order.
     ///
     /// The operations run in the given order, and grants use `marker_id`. Each must have an owner, and
-    /// there must be at most [`most_together`](Self::most_together) of them.
+    /// there must be at most [`max_batch`](Self::max_batch) of them.
     ///
     /// # Errors
     ///
@@ -171,7 +171,7 @@ pub trait Link: sealed::Sealed + Send + Sync + 'static {
     /// # Cancel safety
     ///
     /// As for [`call`](Self::call).
-    fn call_together(
+    fn call_batch(
         &self,
         operations: Vec<Operation>,
         marker_id: &AdmissionEpoch,
@@ -187,7 +187,7 @@ pub trait Link: sealed::Sealed + Send + Sync + 'static {
     /// # Cancel safety
     ///
     /// Cancel safe.
-    fn look(
+    fn inspect(
         &self,
         keys: &FleetKeys,
         scope: InspectionScope,
@@ -226,6 +226,30 @@ pub trait Link: sealed::Sealed + Send + Sync + 'static {
 
     /// Closes the connection and waits until its local resources are freed.
     fn close(self) -> impl Future<Output = ()> + Send;
+
+    /// An earlier name of [`max_batch`](Self::max_batch).
+    fn most_together(&self) -> usize {
+        self.max_batch()
+    }
+
+    /// An earlier name of [`call_batch`](Self::call_batch).
+    fn call_together(
+        &self,
+        operations: Vec<Operation>,
+        marker_id: &AdmissionEpoch,
+    ) -> impl Future<Output = Result<Vec<Outcome>, NodeFailure>> + Send + 'static {
+        self.call_batch(operations, marker_id)
+    }
+
+    /// An earlier name of [`inspect`](Self::inspect).
+    fn look(
+        &self,
+        keys: &FleetKeys,
+        scope: InspectionScope,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Inspection, NodeFailure>> + Send + 'static {
+        self.inspect(keys, scope, timeout)
+    }
 }
 
 pub(crate) mod sealed {

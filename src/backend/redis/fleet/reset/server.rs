@@ -76,7 +76,7 @@ impl<'a, N: Node + Admin> Server<'a, N> {
 
     pub(super) async fn inspect_unchecked(&self) -> Result<Inspection, Failed> {
         let scope = InspectionScope { durability: false, scripts: false };
-        self.request(self.link.look(self.keys, scope, TIMEOUT)).await
+        self.request(self.link.inspect(self.keys, scope, TIMEOUT)).await
     }
 
     pub(super) fn check(&self, info: Inspection) -> Result<Inspection, Failed> {

@@ -7,7 +7,7 @@
 //! A second command replaces the announced TTL, which erases any objections to the first. It also
 //! removes the first command's announcement, so that the first command fails.
 
-use super::{At, Fleet, FleetView, Node, Refusal, V1_MAX_TTL_MS, Verdict, by_clock};
+use super::{At, Fleet, FleetView, InspectedNode, Refusal, V1_MAX_TTL_MS, Verdict, by_clock};
 use crate::{
     backend::redis::protocol::{MarkState, Marker},
     types::{DEFAULT_TTL, OwnerId, millis},
@@ -95,7 +95,9 @@ impl Fleet {
         // A quarantined node may have lost its counters, so it needs a new floor for fencing tokens.
         let floor = match marker.state {
             MarkState::Admitted => marker.floor,
-            MarkState::Waiting => Node { fleet: self, view, at, index, observed }.floor(at.now),
+            MarkState::Waiting => {
+                InspectedNode { fleet: self, view, at, index, observed }.floor(at.now)
+            }
         };
         let marker = Marker {
             // A new ID makes clients read the marker again, so that they request no TTL that only the old

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::{Node, Observation, Verdict, write};
+use super::{InspectedNode, Observation, Verdict, write};
 use crate::{
     backend::redis::protocol::{Inspection, MarkState, Marker, marker::Cause},
     types::millis,
@@ -67,7 +67,7 @@ impl Observation {
     }
 }
 
-impl Node<'_> {
+impl InspectedNode<'_> {
     /// Returns the step that an eviction or a change of the policy requires, if any.
     pub(super) fn eviction_verdict(self, marker: &Marker) -> Option<Verdict> {
         let info = &self.observed.info;

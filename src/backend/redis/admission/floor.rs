@@ -1,6 +1,6 @@
 //! Chooses the floor of a node that is being admitted. The node only issues tokens above it.
 
-use super::{Node, UNOBSERVED_TOKENS, by_clock};
+use super::{InspectedNode, UNOBSERVED_TOKENS, by_clock};
 use crate::{
     backend::redis::protocol::{MarkState, fencing},
     runtime::Moment,
@@ -12,7 +12,7 @@ const MAX_SKEW: u64 = 1 << 20;
 /// The margin for such a lead. It is small because each node can add it, which uses up [`MAX_SKEW`].
 const SKEW_MARGIN: u64 = 1 << 17;
 
-impl Node<'_> {
+impl InspectedNode<'_> {
     /// Returns a floor that covers every issued token. It follows the clock unless that is behind.
     ///
     /// If too few nodes were read, this relies on an accurate clock, and the margin is only an estimate.

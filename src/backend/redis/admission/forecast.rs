@@ -7,7 +7,8 @@
 use std::time::Duration;
 
 use super::{
-    At, Fleet, FleetView, Node, Observation, QuarantineReason, Verdict, view::stored_progress,
+    At, Fleet, FleetView, InspectedNode, Observation, QuarantineReason, Verdict,
+    view::stored_progress,
 };
 use crate::backend::{
     redis::protocol::{MarkState, Marker},
@@ -82,12 +83,12 @@ impl Fleet {
             return Outlook::Unused(observed);
         }
 
-        let node = Node { fleet: self, view, at, index, observed };
+        let node = InspectedNode { fleet: self, view, at, index, observed };
         Outlook::Decided(self.waiting_forecast(node, &marker))
     }
 
     /// Returns the state of a node that has, or would be given, this waiting `marker`.
-    fn waiting_forecast(&self, node: Node<'_>, marker: &Marker) -> NodeState {
+    fn waiting_forecast(&self, node: InspectedNode<'_>, marker: &Marker) -> NodeState {
         let why = node.why(marker).to_string();
         let ttl_ms = marker.max_ttl_ms.max(node.view.ttls.longest_recorded());
         // After an eviction, the wait can exceed the TTL, because clients that do not mirror their

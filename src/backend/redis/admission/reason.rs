@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use super::Node;
+use super::InspectedNode;
 use crate::{
     backend::redis::protocol::{Marker, marker::Cause},
     types::{DEFAULT_TTL, NodeFailure, millis},
@@ -74,7 +74,7 @@ impl fmt::Display for QuarantineReason {
     }
 }
 
-impl Node<'_> {
+impl InspectedNode<'_> {
     /// All databases of a server share its script cache, so a second one looks like a flushed first one.
     fn may_be_first_use(self) -> bool {
         !self.fleet.is_existing

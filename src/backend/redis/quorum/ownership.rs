@@ -7,7 +7,7 @@
 //! lock to another client. If one node restarts while a waiter has the key on another, the lock is
 //! at risk but not lost.
 
-use super::tally::{Tally, Verdict};
+use super::tally::{Ownership, Tally};
 use crate::types::{Answer, NodeFailure, NodeOutcome, blocking};
 
 static UNKNOWN: NodeOutcome = NodeOutcome::Failed(NodeFailure::NotAsked);
@@ -37,10 +37,10 @@ fn lacks_key(outcome: &NodeOutcome) -> bool {
 pub(super) fn after_renewal<'a>(
     outcomes: impl IntoIterator<Item = &'a NodeOutcome, IntoIter: Clone>,
     is_rejoining: impl Fn(usize) -> bool,
-) -> Option<Verdict> {
+) -> Option<Ownership> {
     let outcomes = outcomes.into_iter();
     let verdict = Tally::of(outcomes.clone()).verdict()?;
-    if verdict != Verdict::Gone {
+    if verdict != Ownership::Gone {
         return Some(verdict);
     }
 
@@ -52,7 +52,7 @@ pub(super) fn after_renewal<'a>(
         .collect();
     let losses = has_lost_data.iter().filter(|has_lost| **has_lost).count();
     if losses >= blocking(has_lost_data.len()) {
-        return Some(Verdict::Gone);
+        return Some(Ownership::Gone);
     }
 
     // Otherwise, count again with those nodes' replies treated as unknown.
@@ -73,7 +73,7 @@ pub(super) fn after_release(
     outcomes: &[NodeOutcome],
     origins: &[Origin],
     is_rejoining: impl Fn(usize) -> bool,
-) -> Option<Verdict> {
+) -> Option<Ownership> {
     let voters = || {
         outcomes.iter().enumerate().filter(|(node, _)| origins.get(*node) == Some(&Origin::Vote))
     };
@@ -123,12 +123,12 @@ mod tests {
     #[test]
     fn restart_and_minority_vote_together_are_not_a_loss() {
         for (nodes, expected) in [
-            ("yrn", Some(Verdict::Unknown)),
-            ("yyr", Some(Verdict::Ours)),
+            ("yrn", Some(Ownership::Unknown)),
+            ("yyr", Some(Ownership::Ours)),
             (".rn", None),
-            ("nrn", Some(Verdict::Gone)),
-            ("yrr", Some(Verdict::Gone)),
-            ("r", Some(Verdict::Gone)),
+            ("nrn", Some(Ownership::Gone)),
+            ("yrr", Some(Ownership::Gone)),
+            ("r", Some(Ownership::Gone)),
         ] {
             let verdict = after_renewal(&outcomes(nodes), |node| nodes.as_bytes()[node] == b'r');
             assert_eq!(verdict, expected, "{nodes}");
@@ -138,13 +138,13 @@ mod tests {
     #[test]
     fn handed_over_key_only_stands_in_for_an_unavailable_voter() {
         for (nodes, last, expected) in [
-            ("yny", Origin::Vote, Some(Verdict::Ours)),
-            ("yny", Origin::PromptHandOff, Some(Verdict::Gone)),
+            ("yny", Origin::Vote, Some(Ownership::Ours)),
+            ("yny", Origin::PromptHandOff, Some(Ownership::Gone)),
             ("y.y", Origin::PromptHandOff, None),
-            ("y?y", Origin::PromptHandOff, Some(Verdict::Ours)),
-            ("yry", Origin::PromptHandOff, Some(Verdict::Ours)),
-            ("y?y", Origin::Late, Some(Verdict::Unknown)),
-            ("yy.", Origin::Late, Some(Verdict::Ours)),
+            ("y?y", Origin::PromptHandOff, Some(Ownership::Ours)),
+            ("yry", Origin::PromptHandOff, Some(Ownership::Ours)),
+            ("y?y", Origin::Late, Some(Ownership::Unknown)),
+            ("yy.", Origin::Late, Some(Ownership::Ours)),
         ] {
             let origins = [Origin::Vote, Origin::Vote, last];
             let is_rejoining = |node: usize| nodes.as_bytes()[node] == b'r';

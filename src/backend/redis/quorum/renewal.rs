@@ -28,7 +28,7 @@ use tokio::{sync::Notify, time::sleep};
 use super::{
     lease::{Lease, SharedLease},
     ownership,
-    tally::{Tally, Verdict},
+    tally::{Ownership, Tally},
 };
 use crate::{
     backend::{
@@ -214,7 +214,7 @@ impl Schedule {
 }
 
 /// One renewal on all nodes.
-struct Round {
+struct Renewal {
     lease: SharedLease,
     id: u64,
     started: Moment,
@@ -227,7 +227,7 @@ struct Round {
     judged: bool,
 }
 
-impl Round {
+impl Renewal {
     fn new(lease: SharedLease, id: u64, started: Moment) -> Self {
         let outcomes = vec![NodeOutcome::Pending; lease.nodes()];
         Self {
@@ -256,7 +256,7 @@ impl Round {
     }
 
     /// Returns the verdict once, as soon as the replies decide the round.
-    fn take_verdict(&mut self) -> Option<Verdict> {
+    fn take_verdict(&mut self) -> Option<Ownership> {
         if self.judged {
             return None;
         }
@@ -299,7 +299,7 @@ struct Task {
     waiting: BTreeMap<(Moment, u64), SharedLease>,
     /// Renewals with outstanding replies. Each has its own number, so that a late reply is never
     /// credited with a later renewal's start time.
-    rounds: HashMap<u64, Round>,
+    rounds: HashMap<u64, Renewal>,
     /// Leases whose renewal is queued or undecided.
     renewing: HashSet<u64>,
     /// The undecided rounds, by the end of their node timeout.
@@ -397,7 +397,7 @@ impl Task {
             self.timeouts.pop_first();
             if let Some(round) = self.rounds.get_mut(&number) {
                 round.log_overdue_nodes();
-                round.lease.judge(Verdict::Unknown, round.started, *round.lease.params);
+                round.lease.judge(Ownership::Unknown, round.started, *round.lease.params);
                 self.renewing.remove(&round.id);
                 self.shared.put(round.id, &round.lease);
                 round.repair(&self.inbox);
@@ -428,7 +428,7 @@ impl Task {
                 continue;
             };
 
-            let sent = Round::new(lease, id, started);
+            let sent = Renewal::new(lease, id, started);
             self.timeouts.insert((sent.timeout(), round));
             self.rounds.insert(round, sent);
             self.last_round = round;
@@ -445,7 +445,7 @@ impl Task {
         round.record_reply(reply.index, reply.outcome);
 
         if let Some(verdict) = round.take_verdict() {
-            if verdict == Verdict::Ours {
+            if verdict == Ownership::Ours {
                 // A quorum has confirmed the renewal. Its latency shows how many locks the client can renew.
                 self.shared.headroom.record(round.started, 0);
             }
@@ -459,7 +459,7 @@ impl Task {
 
             // Apply the verdict and reschedule the lease. Skip a late `Unknown`: the timeout has already
             // marked the lock as at risk, and a retry may have succeeded since.
-            if is_in_time || verdict != Verdict::Unknown {
+            if is_in_time || verdict != Ownership::Unknown {
                 round.lease.judge(verdict, round.started, *round.lease.params);
                 self.shared.put(round.id, &round.lease);
             }

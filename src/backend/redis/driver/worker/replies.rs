@@ -69,7 +69,7 @@ impl<N: Node> Worker<N> {
         match call {
             // The request would execute after the call that superseded it.
             Call::LockRequest(request) if self.is_superseded(&request) => {
-                request.answer(LockRequest::SUPERSEDED);
+                request.answer(LockRequest::CANCELLED);
             }
             Call::LockRequest(request) => self.request(*request),
             Call::Release { owner, .. } => self.send_release(owner),

@@ -11,7 +11,7 @@ use crate::{
             acquiring::ALL_NODES,
             ownership::after_renewal,
             round::Round,
-            tally::{Tally, Verdict},
+            tally::{Ownership, Tally},
         },
     },
     runtime::Moment,
@@ -115,7 +115,7 @@ impl Lease {
         keep_for: Duration,
     ) -> Result<Ticket, DetachError> {
         // Renew first, so that the ticket can list as many nodes as possible.
-        if self.gather_votes().await == Some(Verdict::Gone) {
+        if self.gather_votes().await == Some(Ownership::Gone) {
             return Err(DetachError::Lost);
         }
 
@@ -161,7 +161,7 @@ impl Lease {
     }
 
     /// Renews the key on every node that replies in time, so that the ticket can list them all.
-    async fn gather_votes(&self) -> Option<Verdict> {
+    async fn gather_votes(&self) -> Option<Ownership> {
         let (mut round, started) = self.start_extension(&self.params)?;
         round.decided(self.params.node_timeout, all_replied).await;
         self.note_extension(&mut round, started, *self.params);

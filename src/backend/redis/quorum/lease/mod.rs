@@ -1,6 +1,6 @@
 //! The lifecycle of a granted lock: validity, renewal, loss and release.
 //!
-//! A lease starts in the [`Phase`] `Held`, and *ends* when it leaves that phase.
+//! A lease starts in the [`LeasePhase`] `Held`, and *ends* when it leaves that phase.
 //!
 //! | From | Event | To |
 //! |---|---|---|
@@ -30,8 +30,8 @@ mod detach;
 
 use std::{mem, sync::Arc, time::Duration};
 
-use self::state::{Phase, State};
-use super::{Quorum, attempt::Granted, ownership, round::Round, tally::Verdict};
+use self::state::{LeasePhase, State};
+use super::{Quorum, attempt::Granted, ownership, round::Round, tally::Ownership};
 use crate::{
     backend::{
         loss::{Expiring, LossSignal},
@@ -66,7 +66,7 @@ pub(crate) enum Renewed {
 
 /// Evaluates a renewal that was sent at `started`, for a lock whose validity ends at `until`.
 fn judge_renewal(
-    verdict: Verdict,
+    verdict: Ownership,
     started: Moment,
     now: Moment,
     until: Moment,
@@ -75,9 +75,11 @@ fn judge_renewal(
     match verdict {
         // The validity ended before the replies arrived. A lost lock stays lost.
         _ if now >= until => Renewed::Lost,
-        Verdict::Ours => Renewed::Until(until.max(valid_until(started, params.ttl, params.drift))),
-        Verdict::Gone => Renewed::Lost,
-        Verdict::Unknown => Renewed::Inconclusive { remaining: until.since(now) },
+        Ownership::Ours => {
+            Renewed::Until(until.max(valid_until(started, params.ttl, params.drift)))
+        }
+        Ownership::Gone => Renewed::Lost,
+        Ownership::Unknown => Renewed::Inconclusive { remaining: until.since(now) },
     }
 }
 
@@ -140,9 +142,9 @@ impl Lease {
         let state = self.state();
         let end = state.valid_until;
         match state.phase() {
-            Phase::Held => {}
-            Phase::Lost | Phase::Detaching => return Some(end),
-            Phase::Released { .. } => return None,
+            LeasePhase::Held => {}
+            LeasePhase::Lost | LeasePhase::Detaching => return Some(end),
+            LeasePhase::Released { .. } => return None,
         }
 
         // Even without renewal, the watchdog must settle the lease and detect its expiry.
@@ -239,7 +241,7 @@ impl Lease {
 
     /// Applies the nodes' verdict on a renewal that was sent at `started`: extends the validity,
     /// ends the lease as lost, or warns the holder that the lock is at risk. Returns which it was.
-    pub(crate) fn judge(&self, verdict: Verdict, started: Moment, params: LockParams) -> Renewed {
+    pub(crate) fn judge(&self, verdict: Ownership, started: Moment, params: LockParams) -> Renewed {
         let mut state = self.state();
         let now = state.claim.now();
         if !state.is_held() {
@@ -353,10 +355,10 @@ impl Lease {
             return Err(ReleaseError::Lost { nodes: self.reports_of(&mut round) });
         }
 
-        let error = match verdict.unwrap_or(Verdict::Unknown) {
-            Verdict::Ours => return Ok(()),
-            Verdict::Unknown => ReleaseError::Unconfirmed { nodes: self.reports_of(&mut round) },
-            Verdict::Gone => {
+        let error = match verdict.unwrap_or(Ownership::Unknown) {
+            Ownership::Ours => return Ok(()),
+            Ownership::Unknown => ReleaseError::Unconfirmed { nodes: self.reports_of(&mut round) },
+            Ownership::Gone => {
                 self.loss.notify(Reason::Gone);
                 ReleaseError::Lost { nodes: self.reports_of(&mut round) }
             }
@@ -380,7 +382,7 @@ impl Lease {
         let verdict = round.decided(params.node_timeout, decide).await;
         self.note_extension(&mut round, started, params);
 
-        let renewed = self.judge(verdict.unwrap_or(Verdict::Unknown), started, params);
+        let renewed = self.judge(verdict.unwrap_or(Ownership::Unknown), started, params);
         let nodes = self.reports_of(&mut round);
         match renewed {
             Renewed::Until(_) => Ok(()),
@@ -432,7 +434,7 @@ mod tests {
     const MS: fn(u64) -> Duration = Duration::from_millis;
 
     #[track_caller]
-    fn check(verdict: Verdict, judged_after_ms: u64, expected: &str) {
+    fn check(verdict: Ownership, judged_after_ms: u64, expected: &str) {
         let params = Defaults::default().params(LockOptions::new().ttl(MS(1_000))).unwrap();
         let started = Clock::System.now();
         let until = started.plus(MS(500));
@@ -448,15 +450,15 @@ mod tests {
 
     #[test]
     fn validity_is_counted_from_before_the_round_that_renewed_it() {
-        check(Verdict::Ours, 0, "until 988ms");
-        check(Verdict::Ours, 499, "until 988ms");
-        check(Verdict::Unknown, 100, "400ms left");
-        check(Verdict::Gone, 100, "lost");
+        check(Ownership::Ours, 0, "until 988ms");
+        check(Ownership::Ours, 499, "until 988ms");
+        check(Ownership::Unknown, 100, "400ms left");
+        check(Ownership::Gone, 100, "lost");
     }
 
     #[test]
     fn renewal_reply_after_expiry_is_a_loss() {
-        for verdict in [Verdict::Ours, Verdict::Gone, Verdict::Unknown] {
+        for verdict in [Ownership::Ours, Ownership::Gone, Ownership::Unknown] {
             check(verdict, 500, "lost");
             check(verdict, 5_000, "lost");
         }

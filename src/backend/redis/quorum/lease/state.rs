@@ -7,7 +7,7 @@ use crate::{
 };
 
 #[derive(Debug)]
-pub(super) enum Phase {
+pub(super) enum LeasePhase {
     /// The lock may be renewed until its validity ends.
     Held,
     /// The lock is lost, but keeps its keys (invariant 3).
@@ -24,7 +24,7 @@ pub(super) enum Phase {
 
 #[derive(Debug)]
 pub(super) struct State {
-    phase: Phase,
+    phase: LeasePhase,
     pub(super) claim: Claim,
     pub(super) valid_until: Moment,
     /// When `max_hold` is reached.
@@ -38,7 +38,7 @@ pub(super) struct State {
 impl State {
     pub(super) fn held(claim: Claim, valid_until: Moment, hold_until: Moment) -> Self {
         Self {
-            phase: Phase::Held,
+            phase: LeasePhase::Held,
             claim,
             valid_until: valid_until.min(hold_until),
             hold_until,
@@ -47,21 +47,21 @@ impl State {
         }
     }
 
-    pub(super) fn phase(&self) -> &Phase {
+    pub(super) fn phase(&self) -> &LeasePhase {
         &self.phase
     }
 
     /// Whether the lease has not ended. Its validity may have expired unnoticed.
     pub(super) fn is_held(&self) -> bool {
-        matches!(self.phase, Phase::Held)
+        matches!(self.phase, LeasePhase::Held)
     }
 
     pub(super) fn is_lost(&self) -> bool {
-        matches!(self.phase, Phase::Lost | Phase::Released { was_lost: true, .. })
+        matches!(self.phase, LeasePhase::Lost | LeasePhase::Released { was_lost: true, .. })
     }
 
     pub(super) fn is_released(&self) -> bool {
-        matches!(self.phase, Phase::Released { .. })
+        matches!(self.phase, LeasePhase::Released { .. })
     }
 
     pub(super) fn has_expired(&self) -> bool {
@@ -107,7 +107,7 @@ impl State {
 
     fn log_failed_renewal(&self, index: usize, cause: &NodeOutcome) {
         // The release of the keys cancels the outstanding renewals, which is no fault of the node.
-        if matches!(self.phase, Phase::Held | Phase::Lost) {
+        if matches!(self.phase, LeasePhase::Held | LeasePhase::Lost) {
             tracing::debug!(
                 lock = self.claim.key().as_str(),
                 node = %self.claim.quorum().node_name(index),
@@ -125,20 +125,20 @@ impl State {
         self.valid_until = until.min(self.hold_until);
     }
 
-    /// Enters [`Phase::Lost`]. The caller must signal the loss once it has unlocked the state.
+    /// Enters [`LeasePhase::Lost`]. The caller must signal the loss once it has unlocked the state.
     pub(super) fn lose(&mut self) {
         debug_assert!(self.is_held(), "invariant 2: a lease ends once");
-        self.phase = Phase::Lost;
+        self.phase = LeasePhase::Lost;
     }
 
-    /// Enters [`Phase::Detaching`].
+    /// Enters [`LeasePhase::Detaching`].
     pub(super) fn start_detaching(&mut self) {
         debug_assert!(self.is_held(), "invariant 2: a lease ends once");
-        self.phase = Phase::Detaching;
+        self.phase = LeasePhase::Detaching;
         tracing::debug!(lock = self.claim.key().as_str(), "detaching the lock");
     }
 
-    /// Enters [`Phase::Released`], unless the lease is already released.
+    /// Enters [`LeasePhase::Released`], unless the lease is already released.
     pub(super) fn release_keys(&mut self) {
         debug_assert_eq!(
             self.is_released(),
@@ -153,14 +153,14 @@ impl State {
         if was_lost {
             tracing::debug!(lock = self.claim.key().as_str(), "releasing the keys of a lost lock");
         }
-        self.phase = Phase::Released { was_lost, round: Some(Box::new(self.claim.release())) };
+        self.phase = LeasePhase::Released { was_lost, round: Some(Box::new(self.claim.release())) };
     }
 
     /// Returns the replies to the release, to the first caller only.
     pub(super) fn take_release_round(&mut self) -> Option<Box<Round>> {
         match &mut self.phase {
-            Phase::Released { round, .. } => round.take(),
-            Phase::Held | Phase::Lost | Phase::Detaching => None,
+            LeasePhase::Released { round, .. } => round.take(),
+            LeasePhase::Held | LeasePhase::Lost | LeasePhase::Detaching => None,
         }
     }
 }

@@ -154,15 +154,13 @@ impl NewRecord {
     }
 }
 
-pub(crate) trait Backend: Send + Sync {
-    /// Waits until enough nodes are connected, or until one turns out to be unusable.
-    fn connected(&self, limit: Duration) -> Pending<'_, (), ConnectError>;
+/// A lock store, as the client uses it.
+pub(crate) trait Backend: Locks + JobRecords + Administration {}
 
-    /// Whether a driver that resolves host names itself is delayed by slow lookups.
-    fn has_slow_lookups(&self) -> bool {
-        false
-    }
+impl<T: Locks + JobRecords + Administration> Backend for T {}
 
+/// Acquires and reads locks.
+pub(crate) trait Locks: Send + Sync {
     fn acquire<'a>(
         &'a self,
         name: &'a str,
@@ -244,6 +242,12 @@ pub(crate) trait Backend: Send + Sync {
     /// Reads many locks and their waiter counts, in the order of `names`. Includes keys without a TTL.
     fn holders<'a>(&'a self, names: &'a [String]) -> Pending<'a, Vec<Option<Holder>>>;
 
+    /// Like [`JobRecords::poll_jobs`], for locks.
+    fn poll_locks<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>>;
+}
+
+/// Accesses job records without the job's lock. A holder uses its [`Lease`] instead.
+pub(crate) trait JobRecords: Send + Sync {
     /// Rejects a retention that the store cannot represent.
     fn check_retention(&self, retention: Retention) -> Result<(), OptionsError> {
         retention.check()
@@ -252,6 +256,50 @@ pub(crate) trait Backend: Send + Sync {
     /// The servers' wall-clock time in milliseconds, if they report one.
     fn unix_ms(&self) -> Option<u64> {
         None
+    }
+
+    /// Returns the remaining lifetime of a completion record, without taking the job's lock.
+    fn completion_ttl<'a>(&'a self, key: &'a str) -> Pending<'a, Option<Duration>>;
+
+    /// Returns whether the record existed.
+    fn delete_completion<'a>(&'a self, key: &'a str) -> Pending<'a, bool>;
+
+    /// Reads the latest revision of a [state record](RecordKind::STATES), without taking the job's lock.
+    fn read_state<'a>(&'a self, kind: RecordKind, name: &'a str) -> Pending<'a, Option<Record>>;
+
+    /// Reads the records of many jobs with few requests, in the order of `names`. A failed read
+    /// is `None`. The records' lifetimes may be missing.
+    fn poll_jobs<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<States>>>;
+
+    /// Subscribes to the next change of the records, if the backend reports every change. Otherwise,
+    /// the caller must poll.
+    fn subscribe<'a>(&'a self, _: &'a [RecordKind], _: &'a str) -> BoxFuture<'a, Option<Change>> {
+        Box::pin(async { None })
+    }
+
+    /// Stores a pause or trigger, without taking the job's lock. Fails if the stored record is a
+    /// different one with the same or a later revision.
+    fn update_request<'a>(
+        &'a self,
+        kind: RecordKind,
+        name: &'a str,
+        record: &'a Record,
+    ) -> Pending<'a, ()>;
+
+    /// Reports whether job records still have to be copied between nodes.
+    fn record_copying(&self) -> BoxFuture<'_, RecordCopying> {
+        Box::pin(async { RecordCopying::NotNeeded })
+    }
+}
+
+/// Starts, inspects and stops the client, and runs an operator's commands.
+pub(crate) trait Administration: Send + Sync {
+    /// Waits until enough nodes are connected, or until one turns out to be unusable.
+    fn connected(&self, limit: Duration) -> Pending<'_, (), ConnectError>;
+
+    /// Whether a driver that resolves host names itself is delayed by slow lookups.
+    fn has_slow_lookups(&self) -> bool {
+        false
     }
 
     fn nodes(&self) -> Vec<&StatusReceiver>;
@@ -277,42 +325,6 @@ pub(crate) trait Backend: Send + Sync {
     /// Deletes the lock where it still belongs to this acquisition.
     fn force_release<'a>(&'a self, name: &'a str, holder: &'a Holder)
     -> BoxFuture<'a, NodeReports>;
-
-    /// Returns the remaining lifetime of a completion record, without taking the job's lock.
-    fn completion_ttl<'a>(&'a self, key: &'a str) -> Pending<'a, Option<Duration>>;
-
-    /// Returns whether the record existed.
-    fn delete_completion<'a>(&'a self, key: &'a str) -> Pending<'a, bool>;
-
-    /// Reads the latest revision of a [state record](RecordKind::STATES), without taking the job's lock.
-    fn read_state<'a>(&'a self, kind: RecordKind, name: &'a str) -> Pending<'a, Option<Record>>;
-
-    /// Reads the records of many jobs with few requests, in the order of `names`. A failed read
-    /// is `None`. The records' lifetimes may be missing.
-    fn poll_jobs<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<States>>>;
-
-    /// Like [`poll_jobs`](Self::poll_jobs), for locks.
-    fn poll_locks<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>>;
-
-    /// Subscribes to the next change of the records, if the backend reports every change. Otherwise,
-    /// the caller must poll.
-    fn subscribe<'a>(&'a self, _: &'a [RecordKind], _: &'a str) -> BoxFuture<'a, Option<Change>> {
-        Box::pin(async { None })
-    }
-
-    /// Stores a pause or trigger, without taking the job's lock. Fails if the stored record is a
-    /// different one with the same or a later revision.
-    fn update_request<'a>(
-        &'a self,
-        kind: RecordKind,
-        name: &'a str,
-        record: &'a Record,
-    ) -> Pending<'a, ()>;
-
-    /// Reports whether job records still have to be copied between nodes.
-    fn record_copying(&self) -> BoxFuture<'_, RecordCopying> {
-        Box::pin(async { RecordCopying::NotNeeded })
-    }
 
     /// Checks each node, in the order of [`nodes`](Self::nodes). Must work without a quorum.
     fn diagnose(&self) -> BoxFuture<'_, Vec<Diagnosis>>;

@@ -1,4 +1,4 @@
-//! Implements [`Backend`] for an etcd cluster.
+//! Implements [`Backend`](crate::backend::interface::Backend) for an etcd cluster.
 
 use std::{collections::BTreeSet, convert::identity, sync::Arc, time::Duration};
 
@@ -16,8 +16,8 @@ use crate::{
     backend::{
         headroom::Headroom,
         interface::{
-            Backend, Grant, INSPECT_ONLY, Occupancy, Pending, PolledLock, READ_ONLY, RecordKind,
-            States,
+            Administration, Grant, INSPECT_ONLY, JobRecords, Locks, Occupancy, Pending, PolledLock,
+            READ_ONLY, RecordKind, States,
         },
         leased::health::unavailable,
         slot_turns::SlotTurns,
@@ -75,17 +75,9 @@ fn hold(claim: Claim, name: &str) -> Grant {
     Grant { lease: Arc::new(HeldLock { claim, name: name.to_owned() }), token, was_raised: false }
 }
 
-impl Backend for EtcdBackend {
+impl Locks for EtcdBackend {
     fn before_retry(&self) -> BoxFuture<'_, ()> {
         Box::pin(async { self.0.members.backoff.turn(&mut tokio::time::Instant::now()).await })
-    }
-
-    fn connected(&self, limit: Duration) -> Pending<'_, (), ConnectError> {
-        Box::pin(self.0.connected(limit))
-    }
-
-    fn has_slow_lookups(&self) -> bool {
-        self.0.members.all.iter().any(|member| member.lookups.has_caused_delay())
     }
 
     fn acquire<'a>(
@@ -155,6 +147,16 @@ impl Backend for EtcdBackend {
         Box::pin(self.0.renewals.while_open(self.0.holders(names).map_err(unavailable)))
     }
 
+    fn headroom(&self) -> &Headroom {
+        &self.0.renewals.headroom
+    }
+
+    fn poll_locks<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>> {
+        Box::pin(self.0.poll_locks(names))
+    }
+}
+
+impl JobRecords for EtcdBackend {
     fn completion_ttl<'a>(&'a self, key: &'a str) -> Pending<'a, Option<Duration>> {
         Box::pin(self.0.renewals.while_open(self.0.completion_ttl(key).map_err(unavailable)))
     }
@@ -163,12 +165,47 @@ impl Backend for EtcdBackend {
         rounding::check_retention(retention)
     }
 
-    fn nodes(&self) -> Vec<&StatusReceiver> {
-        self.0.nodes.iter().collect()
+    fn delete_completion<'a>(&'a self, key: &'a str) -> Pending<'a, bool> {
+        Box::pin(self.0.renewals.while_open(self.0.delete_completion(key).map_err(unavailable)))
     }
 
-    fn headroom(&self) -> &Headroom {
-        &self.0.renewals.headroom
+    fn read_state<'a>(&'a self, kind: RecordKind, name: &'a str) -> Pending<'a, Option<Record>> {
+        let read = self.0.read_state(kind, name).map_ok(|(record, _)| record);
+        Box::pin(self.0.renewals.while_open(read.map_err(unavailable)))
+    }
+
+    fn poll_jobs<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<States>>> {
+        Box::pin(self.0.poll_jobs(names))
+    }
+
+    fn update_request<'a>(
+        &'a self,
+        kind: RecordKind,
+        name: &'a str,
+        record: &'a Record,
+    ) -> Pending<'a, ()> {
+        if self.0.inspect_only {
+            return Box::pin(async { Err(READ_ONLY.into()) });
+        }
+        Box::pin(
+            self.0
+                .renewals
+                .while_open(self.0.update_request(kind, name, record).map_err(unavailable)),
+        )
+    }
+}
+
+impl Administration for EtcdBackend {
+    fn connected(&self, limit: Duration) -> Pending<'_, (), ConnectError> {
+        Box::pin(self.0.connected(limit))
+    }
+
+    fn has_slow_lookups(&self) -> bool {
+        self.0.members.all.iter().any(|member| member.lookups.has_caused_delay())
+    }
+
+    fn nodes(&self) -> Vec<&StatusReceiver> {
+        self.0.nodes.iter().collect()
     }
 
     fn quorum_size(&self) -> usize {
@@ -193,39 +230,6 @@ impl Backend for EtcdBackend {
         holder: &'a Holder,
     ) -> BoxFuture<'a, NodeReports> {
         Box::pin(self.0.force_release(name, holder).unwrap_or_else(identity))
-    }
-
-    fn delete_completion<'a>(&'a self, key: &'a str) -> Pending<'a, bool> {
-        Box::pin(self.0.renewals.while_open(self.0.delete_completion(key).map_err(unavailable)))
-    }
-
-    fn read_state<'a>(&'a self, kind: RecordKind, name: &'a str) -> Pending<'a, Option<Record>> {
-        let read = self.0.read_state(kind, name).map_ok(|(record, _)| record);
-        Box::pin(self.0.renewals.while_open(read.map_err(unavailable)))
-    }
-
-    fn poll_jobs<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<States>>> {
-        Box::pin(self.0.poll_jobs(names))
-    }
-
-    fn poll_locks<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>> {
-        Box::pin(self.0.poll_locks(names))
-    }
-
-    fn update_request<'a>(
-        &'a self,
-        kind: RecordKind,
-        name: &'a str,
-        record: &'a Record,
-    ) -> Pending<'a, ()> {
-        if self.0.inspect_only {
-            return Box::pin(async { Err(READ_ONLY.into()) });
-        }
-        Box::pin(
-            self.0
-                .renewals
-                .while_open(self.0.update_request(kind, name, record).map_err(unavailable)),
-        )
     }
 
     fn diagnose(&self) -> BoxFuture<'_, Vec<Diagnosis>> {

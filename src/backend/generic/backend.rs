@@ -1,4 +1,4 @@
-//! Implements [`Backend`] for any store.
+//! Implements [`Backend`](crate::backend::interface::Backend) for any store.
 
 use std::{collections::BTreeSet, slice, sync::Arc, time::Duration};
 
@@ -13,8 +13,8 @@ use crate::{
     backend::{
         headroom::Headroom,
         interface::{
-            Backend, Change, Grant, INSPECT_ONLY, Occupancy, Pending, PolledLock, READ_ONLY,
-            RecordKind, States,
+            Administration, Change, Grant, INSPECT_ONLY, JobRecords, Locks, Occupancy, Pending,
+            PolledLock, READ_ONLY, RecordKind, States,
         },
         leased::health::wait_for_member,
         status::StatusReceiver,
@@ -47,15 +47,7 @@ impl GenericBackend {
     }
 }
 
-impl Backend for GenericBackend {
-    fn connected(&self, limit: Duration) -> Pending<'_, (), ConnectError> {
-        Box::pin(wait_for_member(slice::from_ref(&self.0.node), limit).map_ok(drop))
-    }
-
-    fn has_slow_lookups(&self) -> bool {
-        self.0.calls.profile.lookups.has_caused_delay()
-    }
-
+impl Locks for GenericBackend {
     fn acquire<'a>(&'a self, name: &'a str, params: &'a LockParams, _: bool) -> Pending<'a, Grant> {
         let unavailable = |cause| self.0.calls.unavailable(cause);
         let acquire = move |params| async move { self.0.acquire(name, &params).await };
@@ -108,16 +100,69 @@ impl Backend for GenericBackend {
         self.request(self.0.holders(names, Waiters::Count))
     }
 
+    fn headroom(&self) -> &Headroom {
+        &self.0.renewals.headroom
+    }
+
+    fn poll_locks<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>> {
+        Box::pin(self.0.poll_locks(names))
+    }
+}
+
+impl JobRecords for GenericBackend {
     fn unix_ms(&self) -> Option<u64> {
         self.0.unix_ms()
     }
 
-    fn nodes(&self) -> Vec<&StatusReceiver> {
-        vec![&self.0.node]
+    fn completion_ttl<'a>(&'a self, key: &'a str) -> Pending<'a, Option<Duration>> {
+        let record = self.0.read_record(Class::Acquire, RecordKind::Completion, key);
+        self.request(record.map_ok(|record| Some(record?.remaining)))
     }
 
-    fn headroom(&self) -> &Headroom {
-        &self.0.renewals.headroom
+    fn delete_completion<'a>(&'a self, key: &'a str) -> Pending<'a, bool> {
+        self.request(self.0.delete_completion(key))
+    }
+
+    fn read_state<'a>(&'a self, kind: RecordKind, name: &'a str) -> Pending<'a, Option<Record>> {
+        self.request(self.0.read_record(Class::Acquire, kind, name))
+    }
+
+    fn poll_jobs<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<States>>> {
+        Box::pin(self.0.poll_jobs(names))
+    }
+
+    fn subscribe<'a>(
+        &'a self,
+        kinds: &'a [RecordKind],
+        name: &'a str,
+    ) -> BoxFuture<'a, Option<Change>> {
+        Box::pin(self.0.subscribe(kinds, name))
+    }
+
+    fn update_request<'a>(
+        &'a self,
+        kind: RecordKind,
+        name: &'a str,
+        record: &'a Record,
+    ) -> Pending<'a, ()> {
+        if self.0.probe.is_read_only {
+            return Box::pin(async { Err(READ_ONLY.into()) });
+        }
+        self.request(self.0.update_request(kind, name, record))
+    }
+}
+
+impl Administration for GenericBackend {
+    fn connected(&self, limit: Duration) -> Pending<'_, (), ConnectError> {
+        Box::pin(wait_for_member(slice::from_ref(&self.0.node), limit).map_ok(drop))
+    }
+
+    fn has_slow_lookups(&self) -> bool {
+        self.0.calls.profile.lookups.has_caused_delay()
+    }
+
+    fn nodes(&self) -> Vec<&StatusReceiver> {
+        vec![&self.0.node]
     }
 
     fn quorum_size(&self) -> usize {
@@ -152,47 +197,6 @@ impl Backend for GenericBackend {
         holder: &'a Holder,
     ) -> BoxFuture<'a, NodeReports> {
         Box::pin(self.0.force_release(name, holder).map(|outcome| self.0.calls.report(outcome)))
-    }
-
-    fn completion_ttl<'a>(&'a self, key: &'a str) -> Pending<'a, Option<Duration>> {
-        let record = self.0.read_record(Class::Acquire, RecordKind::Completion, key);
-        self.request(record.map_ok(|record| Some(record?.remaining)))
-    }
-
-    fn delete_completion<'a>(&'a self, key: &'a str) -> Pending<'a, bool> {
-        self.request(self.0.delete_completion(key))
-    }
-
-    fn read_state<'a>(&'a self, kind: RecordKind, name: &'a str) -> Pending<'a, Option<Record>> {
-        self.request(self.0.read_record(Class::Acquire, kind, name))
-    }
-
-    fn poll_jobs<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<States>>> {
-        Box::pin(self.0.poll_jobs(names))
-    }
-
-    fn poll_locks<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>> {
-        Box::pin(self.0.poll_locks(names))
-    }
-
-    fn subscribe<'a>(
-        &'a self,
-        kinds: &'a [RecordKind],
-        name: &'a str,
-    ) -> BoxFuture<'a, Option<Change>> {
-        Box::pin(self.0.subscribe(kinds, name))
-    }
-
-    fn update_request<'a>(
-        &'a self,
-        kind: RecordKind,
-        name: &'a str,
-        record: &'a Record,
-    ) -> Pending<'a, ()> {
-        if self.0.probe.is_read_only {
-            return Box::pin(async { Err(READ_ONLY.into()) });
-        }
-        self.request(self.0.update_request(kind, name, record))
     }
 
     fn diagnose(&self) -> BoxFuture<'_, Vec<Diagnosis>> {

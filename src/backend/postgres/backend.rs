@@ -1,4 +1,4 @@
-//! Implements [`Backend`] for a PostgreSQL database.
+//! Implements [`Backend`](crate::backend::interface::Backend) for a PostgreSQL database.
 
 use std::{collections::BTreeSet, slice, sync::Arc, time::Duration};
 
@@ -9,7 +9,8 @@ use crate::{
     backend::{
         headroom::Headroom,
         interface::{
-            Backend, Grant, INSPECT_ONLY, Pending, PolledLock, READ_ONLY, RecordKind, States,
+            Administration, Grant, INSPECT_ONLY, JobRecords, Locks, Pending, PolledLock, READ_ONLY,
+            RecordKind, States,
         },
         leased::health::wait_for_member,
         status::StatusReceiver,
@@ -55,11 +56,7 @@ impl PostgresBackend {
     }
 }
 
-impl Backend for PostgresBackend {
-    fn connected(&self, limit: Duration) -> Pending<'_, (), ConnectError> {
-        Box::pin(wait_for_member(slice::from_ref(&self.0.node), limit).map_ok(drop))
-    }
-
+impl Locks for PostgresBackend {
     fn acquire<'a>(&'a self, name: &'a str, params: &'a LockParams, _: bool) -> Pending<'a, Grant> {
         let unavailable = |cause| self.0.pool.unavailable(cause);
         let acquire = move |params| async move { self.0.acquire(name, &params).await };
@@ -107,44 +104,22 @@ impl Backend for PostgresBackend {
         self.request(self.0.holders(names))
     }
 
-    fn unix_ms(&self) -> Option<u64> {
-        self.0.unix_ms()
-    }
-
-    fn nodes(&self) -> Vec<&StatusReceiver> {
-        vec![&self.0.node]
-    }
-
     fn headroom(&self) -> &Headroom {
         &self.0.renewals.headroom
-    }
-
-    fn quorum_size(&self) -> usize {
-        1
-    }
-
-    fn closed(&self) -> Option<AcquireError> {
-        self.0.renewals.check_open().err()
     }
 
     fn before_retry(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.0.pool.pause.before_recipe_retry())
     }
 
-    fn shutdown(&self) -> BoxFuture<'_, Drained> {
-        Box::pin(self.0.shut_down())
+    fn poll_locks<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>> {
+        Box::pin(self.0.poll_locks(names))
     }
+}
 
-    fn list<'a>(&'a self, kind: RecordKind, prefix: &'a str) -> Pending<'a, BTreeSet<String>> {
-        self.request(self.0.list(kind, prefix))
-    }
-
-    fn force_release<'a>(
-        &'a self,
-        name: &'a str,
-        holder: &'a Holder,
-    ) -> BoxFuture<'a, NodeReports> {
-        Box::pin(self.0.force_release(name, holder).map(|outcome| self.0.pool.report(outcome)))
+impl JobRecords for PostgresBackend {
+    fn unix_ms(&self) -> Option<u64> {
+        self.0.unix_ms()
     }
 
     fn completion_ttl<'a>(&'a self, key: &'a str) -> Pending<'a, Option<Duration>> {
@@ -163,10 +138,6 @@ impl Backend for PostgresBackend {
         Box::pin(self.0.poll_jobs(names))
     }
 
-    fn poll_locks<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>> {
-        Box::pin(self.0.poll_locks(names))
-    }
-
     fn update_request<'a>(
         &'a self,
         kind: RecordKind,
@@ -177,6 +148,40 @@ impl Backend for PostgresBackend {
             return Box::pin(async { Err(READ_ONLY.into()) });
         }
         self.request(self.0.update_request(kind, name, record))
+    }
+}
+
+impl Administration for PostgresBackend {
+    fn connected(&self, limit: Duration) -> Pending<'_, (), ConnectError> {
+        Box::pin(wait_for_member(slice::from_ref(&self.0.node), limit).map_ok(drop))
+    }
+
+    fn nodes(&self) -> Vec<&StatusReceiver> {
+        vec![&self.0.node]
+    }
+
+    fn quorum_size(&self) -> usize {
+        1
+    }
+
+    fn closed(&self) -> Option<AcquireError> {
+        self.0.renewals.check_open().err()
+    }
+
+    fn shutdown(&self) -> BoxFuture<'_, Drained> {
+        Box::pin(self.0.shut_down())
+    }
+
+    fn list<'a>(&'a self, kind: RecordKind, prefix: &'a str) -> Pending<'a, BTreeSet<String>> {
+        self.request(self.0.list(kind, prefix))
+    }
+
+    fn force_release<'a>(
+        &'a self,
+        name: &'a str,
+        holder: &'a Holder,
+    ) -> BoxFuture<'a, NodeReports> {
+        Box::pin(self.0.force_release(name, holder).map(|outcome| self.0.pool.report(outcome)))
     }
 
     fn diagnose(&self) -> BoxFuture<'_, Vec<Diagnosis>> {

@@ -1,4 +1,4 @@
-//! Assembles the node drivers and the renewal task into a [`Backend`].
+//! Assembles the node drivers and the renewal task into a [`Backend`](crate::backend::interface::Backend).
 
 pub(crate) mod connect;
 mod failover_time;
@@ -32,15 +32,15 @@ use super::{
     quorum::{Quorum, acquire::acquire, attempt::Granted, lease::Lease, renewal::Watchdog},
     records::{
         copies::Copies,
-        restore::{Locks, Restorer, record_copying},
+        restore::{ResourceLocks, Restorer, record_copying},
     },
 };
 use crate::{
     backend::{
         headroom::Headroom,
         interface::{
-            Backend, Grant, INSPECT_ONLY, Occupancy, Pending, PolledLock, READ_ONLY, RecordKind,
-            States,
+            Administration, Grant, INSPECT_ONLY, JobRecords, Locks, Occupancy, Pending, PolledLock,
+            READ_ONLY, RecordKind, States,
         },
         slot_turns::SlotTurns,
         status::{NodeEvents, StatusReceiver},
@@ -226,7 +226,7 @@ impl Drop for RedisBackend {
     }
 }
 
-impl Locks for RedisBackend {
+impl ResourceLocks for RedisBackend {
     fn lock<'a>(&'a self, resource: Resource, params: &'a LockParams) -> Pending<'a, Grant> {
         Box::pin(async move {
             let granted = acquire(&self.quorum, resource.lock_key(), false, params).await?;
@@ -235,11 +235,7 @@ impl Locks for RedisBackend {
     }
 }
 
-impl Backend for RedisBackend {
-    fn connected(&self, limit: Duration) -> Pending<'_, (), ConnectError> {
-        Box::pin(wait_for_quorum(self.nodes(), limit))
-    }
-
+impl Locks for RedisBackend {
     fn acquire<'a>(
         &'a self,
         name: &'a str,
@@ -352,6 +348,16 @@ impl Backend for RedisBackend {
         })
     }
 
+    fn headroom(&self) -> &Headroom {
+        &self.quorum.headroom
+    }
+
+    fn poll_locks<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>> {
+        Box::pin(self.quorum.poll_locks(names, self.node_timeout))
+    }
+}
+
+impl JobRecords for RedisBackend {
     fn completion_ttl<'a>(&'a self, key: &'a str) -> Pending<'a, Option<Duration>> {
         Box::pin(self.longest_completion_ttl(key))
     }
@@ -360,12 +366,65 @@ impl Backend for RedisBackend {
         Some(self.quorum.registry.server_unix_ms())
     }
 
-    fn nodes(&self) -> Vec<&StatusReceiver> {
-        self.quorum.drivers.iter().map(NodeDriver::view).collect()
+    fn delete_completion<'a>(&'a self, key: &'a str) -> Pending<'a, bool> {
+        Box::pin(async move {
+            let started = self.quorum.clock.now();
+            let nodes = self.delete(self.key(RecordKind::Completion, key), None, None).await;
+            // Readers repair the record from any remaining copy.
+            if nodes.failed() == 0 {
+                return Ok(nodes.done() > 0);
+            }
+
+            let quorum = self.admins.len();
+            let waited = self.quorum.clock.now().since(started);
+            Err(AcquireError::NoQuorum(FailedAttempt { quorum, nodes, attempts: 1, waited }))
+        })
     }
 
-    fn headroom(&self) -> &Headroom {
-        &self.quorum.headroom
+    fn read_state<'a>(&'a self, kind: RecordKind, name: &'a str) -> Pending<'a, Option<Record>> {
+        Box::pin(self.copies(kind, name).peek())
+    }
+
+    fn poll_jobs<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<States>>> {
+        Box::pin(self.quorum.poll_jobs(names, self.node_timeout))
+    }
+
+    fn update_request<'a>(
+        &'a self,
+        kind: RecordKind,
+        name: &'a str,
+        record: &'a Record,
+    ) -> Pending<'a, ()> {
+        Box::pin(async move {
+            if self.quorum.registry.inspect_only() {
+                return Err(READ_ONLY.into());
+            }
+
+            let started = self.quorum.clock.now();
+            let keys = self.quorum.registry.keys();
+            let value = record.encode(keys.called.as_str());
+            let written =
+                self.copies(kind, name).write(value, kind.state_ttl(), Some(record.revision)).await;
+            written.map_err(|nodes| {
+                let quorum = self.quorum.majority_size();
+                let waited = self.quorum.clock.now().since(started);
+                AcquireError::NoQuorum(FailedAttempt { quorum, nodes, attempts: 1, waited })
+            })
+        })
+    }
+
+    fn record_copying(&self) -> BoxFuture<'_, RecordCopying> {
+        Box::pin(record_copying(&self.quorum))
+    }
+}
+
+impl Administration for RedisBackend {
+    fn connected(&self, limit: Duration) -> Pending<'_, (), ConnectError> {
+        Box::pin(wait_for_quorum(self.nodes(), limit))
+    }
+
+    fn nodes(&self) -> Vec<&StatusReceiver> {
+        self.quorum.drivers.iter().map(NodeDriver::view).collect()
     }
 
     fn quorum_size(&self) -> usize {
@@ -441,61 +500,6 @@ impl Backend for RedisBackend {
         let key = self.key(RecordKind::Lock, name);
         let queue = self.queue(name);
         Box::pin(self.delete(key, Some(&holder.owner), Some(queue)))
-    }
-
-    fn delete_completion<'a>(&'a self, key: &'a str) -> Pending<'a, bool> {
-        Box::pin(async move {
-            let started = self.quorum.clock.now();
-            let nodes = self.delete(self.key(RecordKind::Completion, key), None, None).await;
-            // Readers repair the record from any remaining copy.
-            if nodes.failed() == 0 {
-                return Ok(nodes.done() > 0);
-            }
-
-            let quorum = self.admins.len();
-            let waited = self.quorum.clock.now().since(started);
-            Err(AcquireError::NoQuorum(FailedAttempt { quorum, nodes, attempts: 1, waited }))
-        })
-    }
-
-    fn read_state<'a>(&'a self, kind: RecordKind, name: &'a str) -> Pending<'a, Option<Record>> {
-        Box::pin(self.copies(kind, name).peek())
-    }
-
-    fn poll_jobs<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<States>>> {
-        Box::pin(self.quorum.poll_jobs(names, self.node_timeout))
-    }
-
-    fn poll_locks<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>> {
-        Box::pin(self.quorum.poll_locks(names, self.node_timeout))
-    }
-
-    fn update_request<'a>(
-        &'a self,
-        kind: RecordKind,
-        name: &'a str,
-        record: &'a Record,
-    ) -> Pending<'a, ()> {
-        Box::pin(async move {
-            if self.quorum.registry.inspect_only() {
-                return Err(READ_ONLY.into());
-            }
-
-            let started = self.quorum.clock.now();
-            let keys = self.quorum.registry.keys();
-            let value = record.encode(keys.called.as_str());
-            let written =
-                self.copies(kind, name).write(value, kind.state_ttl(), Some(record.revision)).await;
-            written.map_err(|nodes| {
-                let quorum = self.quorum.majority_size();
-                let waited = self.quorum.clock.now().since(started);
-                AcquireError::NoQuorum(FailedAttempt { quorum, nodes, attempts: 1, waited })
-            })
-        })
-    }
-
-    fn record_copying(&self) -> BoxFuture<'_, RecordCopying> {
-        Box::pin(record_copying(&self.quorum))
     }
 
     fn diagnose(&self) -> BoxFuture<'_, Vec<Diagnosis>> {

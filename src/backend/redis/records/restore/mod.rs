@@ -69,7 +69,7 @@ struct RecordName {
 }
 
 /// Acquires locks by key, including keys that no lock name maps to.
-pub(crate) trait Locks: Send + Sync {
+pub(crate) trait ResourceLocks: Send + Sync {
     fn lock<'a>(&'a self, resource: Resource, params: &'a LockParams) -> Pending<'a, Grant>;
 }
 
@@ -87,7 +87,7 @@ struct MustRetry;
 
 pub(crate) struct Restorer {
     /// Weak, so that this task does not keep the client running.
-    locks: Weak<dyn Locks>,
+    locks: Weak<dyn ResourceLocks>,
     quorum: Arc<Quorum>,
     admins: Vec<Arc<dyn Admin>>,
     params: LockParams,
@@ -97,7 +97,7 @@ pub(crate) struct Restorer {
 
 impl Restorer {
     pub(crate) fn new(
-        locks: Weak<dyn Locks>,
+        locks: Weak<dyn ResourceLocks>,
         quorum: Arc<Quorum>,
         admins: Vec<Arc<dyn Admin>>,
         defaults: LockParams,

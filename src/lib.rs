@@ -170,6 +170,9 @@ pub use crate::backend::postgres::schema::{POSTGRES_SCHEMA, POSTGRES_UPGRADE};
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub use crate::backend::redis::fleet::reset::{FleetReset, ResetError};
+#[cfg(feature = "cron")]
+#[cfg_attr(docsrs, doc(cfg(feature = "cron")))]
+pub use crate::client::jobs::cron::ScheduleError;
 #[cfg(feature = "etcd")]
 #[cfg_attr(docsrs, doc(cfg(feature = "etcd")))]
 pub use crate::compat::etcd;
@@ -178,9 +181,6 @@ pub use crate::compat::etcd;
 pub use crate::manual::kleppmann;
 #[cfg(doc)]
 pub use crate::manual::{guarantees, guide};
-#[cfg(feature = "cron")]
-#[cfg_attr(docsrs, doc(cfg(feature = "cron")))]
-pub use crate::types::cron::ScheduleError;
 #[cfg(feature = "rustls")]
 #[cfg_attr(docsrs, doc(cfg(feature = "rustls")))]
 pub use crate::types::tls::TlsOptions;
@@ -201,7 +201,9 @@ pub use crate::{
         guard::{LockGuard, fenced_guard::FencedGuard},
         jobs::{
             job_control::JobError,
+            job_status::{JobOutcome, JobRun, JobStatus},
             once::{Once, OnceError},
+            schedule::Schedule,
         },
         leader::{campaign::Election, election::LeadError},
         locker::{Locker, run::RunError},
@@ -214,13 +216,11 @@ pub use crate::{
         error::{AcquireError, ConnectError, ExtendError, FailedAttempt, ReleaseError},
         fencing_token::FencingToken,
         holder::Holder,
-        job_status::{JobOutcome, JobRun, JobStatus},
         node::{Answer, NodeFailure, NodeName},
         options::{LockOptions, OptionsError},
         owner_id::OwnerId,
         raw_key_error::RawKeyError,
         report::{Drained, NodeOutcome, NodeReport, NodeReports, RecordCopying},
-        schedule::Schedule,
         ticket::{DetachError, ResumeError, Ticket, TicketError},
         validity::ClockDrift,
     },

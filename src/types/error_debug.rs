@@ -22,5 +22,3 @@ pub(crate) use debug_as_display;
 debug_as_display!(AcquireError, ConnectError, ExtendError, ReleaseError);
 debug_as_display!(ConfigError, OptionsError);
 debug_as_display!(DetachError, ResumeError, TicketError);
-#[cfg(feature = "cron")]
-debug_as_display!(super::cron::ScheduleError);

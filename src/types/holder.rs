@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use super::{owner_id::OwnerId, schedule::is_plausible};
+use super::{owner_id::OwnerId, skew::is_plausible};
 
 /// How often a watcher reads a lock.
 pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(250);

@@ -18,15 +18,10 @@ pub(crate) mod report;
 pub(crate) mod config_error;
 pub(crate) mod error;
 pub(crate) mod retention;
+pub(crate) mod skew;
 pub(crate) mod holder;
 pub(crate) mod diagnosis;
-#[cfg(feature = "cron")]
-pub(crate) mod cron;
-pub(crate) mod schedule;
 pub(crate) mod record;
-pub(crate) mod job_status;
-pub(crate) mod job_request;
-pub(crate) mod history;
 pub(crate) mod ticket;
 pub(crate) mod error_debug;
 
@@ -38,7 +33,6 @@ pub(crate) use self::{
     error::{AcquireError, ConnectError, ExtendError, FailedAttempt, ReleaseError},
     fencing_token::FencingToken,
     holder::Holder,
-    job_request::JobRequest,
     majority::{blocking, quorum},
     node::{Answer, NodeFailure, NodeName, Outcome},
     options::{DEFAULT_TTL, Defaults, LockOptions, LockParams, OptionsError, millis},

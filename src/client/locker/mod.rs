@@ -14,6 +14,7 @@ use std::{
     fmt,
     panic::{RefUnwindSafe, UnwindSafe},
     sync::{Arc, Once},
+    time::Duration,
 };
 
 use tokio::sync::Semaphore;
@@ -27,8 +28,11 @@ use crate::{
         metrics,
     },
     runtime::{Clock, Environment, RandomSource, is_in_runtime},
-    types::{AcquireError, Defaults, holder::WATCH_INTERVAL, job_request::POLL_INTERVAL},
+    types::{AcquireError, Defaults, holder::WATCH_INTERVAL},
 };
+
+/// How often each replica reads a job's records.
+pub(crate) const JOB_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A client for distributed locks on Redis, Valkey, etcd, PostgreSQL or a [store](crate::store).
 ///
@@ -138,9 +142,10 @@ impl Locker {
         let losses = LossLog::new(clock, nodes, heartbeat, spawner.has_dedicated_thread());
         let background = Arc::new(Background::new(spawner));
 
-        let jobs = Poller::new(&backend, &background, clock, POLL_INTERVAL, |backend, names| {
-            backend.poll_jobs(names)
-        });
+        let jobs =
+            Poller::new(&backend, &background, clock, JOB_POLL_INTERVAL, |backend, names| {
+                backend.poll_jobs(names)
+            });
         let locks = Poller::new(&backend, &background, clock, WATCH_INTERVAL, |backend, names| {
             backend.poll_locks(names)
         });

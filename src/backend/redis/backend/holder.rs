@@ -20,7 +20,7 @@ use crate::{
     runtime::{Moment, due_after},
     types::{
         AcquireError, Answer, ErrorCode, Holder, Key, NodeFailure, NodeOutcome, OwnerId, quorum,
-        schedule::is_plausible,
+        skew::is_plausible,
     },
 };
 

@@ -10,16 +10,16 @@ use std::time::Duration;
 
 use futures::{FutureExt, future::try_join_all};
 
+use super::{
+    history::History,
+    job_request::{JobRequest, RequestState},
+    job_status::{JobOutcome, JobRun, JobStatus},
+    schedule::system_time,
+};
 use crate::{
     backend::interface::{Lease, NewRecord, RecordKind},
     client::locker::Locker,
-    types::{
-        AcquireError, FailedAttempt, JobRequest, check_name,
-        history::History,
-        job_request::RequestState,
-        job_status::{JobOutcome, JobRun, JobStatus},
-        schedule::system_time,
-    },
+    types::{AcquireError, FailedAttempt, check_name},
 };
 
 /// Leaves most of the request limit to the application.

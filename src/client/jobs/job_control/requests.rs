@@ -9,11 +9,15 @@ use crate::{
         interface::RecordKind,
         status::{NodeState, NodeStatus},
     },
-    client::locker::Locker,
+    client::{
+        jobs::{
+            history::History,
+            job_request::{JobRequest, RequestState},
+        },
+        locker::{JOB_POLL_INTERVAL, Locker},
+    },
     types::{
-        AcquireError, FailedAttempt, JobRequest, NodeOutcome, NodeReport, NodeReports, Record,
-        history::History,
-        job_request::{POLL_INTERVAL, RequestState},
+        AcquireError, FailedAttempt, NodeOutcome, NodeReport, NodeReports, Record,
         record::superseded,
     },
 };
@@ -21,7 +25,7 @@ use crate::{
 /// A write fails if its reply is lost, or if another client updates the record at the same time.
 const MAX_WRITES: u32 = 3;
 /// The time within which every connected replica reads an update.
-const SPREAD_TIME: Duration = POLL_INTERVAL.saturating_add(Duration::from_secs(1));
+const SPREAD_TIME: Duration = JOB_POLL_INTERVAL.saturating_add(Duration::from_secs(1));
 const UNCONFIRMED: &str = "confirm that the pause has ended; repeat the call for the job";
 
 impl Locker {
@@ -100,7 +104,7 @@ impl Locker {
                 Err(error) if error.is_retryable() && waited < wait => is_undisturbed = false,
                 Err(error) => return Err(error.waited(waited).context(UNCONFIRMED, name)),
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(JOB_POLL_INTERVAL).await;
         }
     }
 

@@ -18,15 +18,15 @@ use crate::{
         metrics,
     },
     client::{
-        guard::fenced_guard::FencedGuard, jobs::completion::Unconfirmed, locker::run::while_held,
+        guard::fenced_guard::FencedGuard,
+        jobs::{
+            completion::Unconfirmed,
+            history::Retry,
+            schedule::{Occurrence, system_time},
+        },
+        locker::run::while_held,
     },
-    types::{
-        AcquireError, Retention,
-        history::Retry,
-        millis,
-        retention::occurrence_key,
-        schedule::{MAX_SKEW, Occurrence, system_time},
-    },
+    types::{AcquireError, Retention, millis, retention::occurrence_key, skew::MAX_SKEW},
 };
 
 impl Scheduler<'_> {

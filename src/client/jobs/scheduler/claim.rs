@@ -13,13 +13,19 @@ use crate::{
         interface::{Lease, RecordKind},
         metrics,
     },
-    client::{guard::fenced_guard::FencedGuard, jobs::completion::RETRY_DELAY},
+    client::{
+        guard::fenced_guard::FencedGuard,
+        jobs::{
+            completion::RETRY_DELAY,
+            history::{Decision, Deployment, History},
+            job_request::JobRequest,
+            schedule::Occurrence,
+        },
+    },
     types::{
-        AcquireError, JobRequest, LockOptions,
-        history::{Decision, Deployment, History},
-        millis,
+        AcquireError, LockOptions, millis,
         retention::occurrence_key,
-        schedule::{MAX_SKEW, Occurrence, is_plausible},
+        skew::{MAX_SKEW, is_plausible},
     },
 };
 

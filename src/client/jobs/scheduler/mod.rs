@@ -23,7 +23,12 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use self::{claim::Eligible, monitor::Monitor};
-use super::completion::RETRY_DELAY;
+use super::{
+    completion::RETRY_DELAY,
+    history::History,
+    job_request::JobRequest,
+    schedule::{Occurrence, Schedule},
+};
 use crate::{
     backend::metrics,
     client::{
@@ -31,12 +36,7 @@ use crate::{
         locker::{Locker, check_runtime},
     },
     runtime::Moment,
-    types::{
-        AcquireError, JobRequest,
-        history::History,
-        retention::check_job_name,
-        schedule::{Occurrence, Schedule, is_plausible},
-    },
+    types::{AcquireError, retention::check_job_name, skew::is_plausible},
 };
 
 /// Timers do not follow the wall clock, so the scheduler rereads it at this interval.

@@ -10,13 +10,14 @@ use tokio_util::sync::DropGuard;
 
 use crate::{
     backend::interface::RecordKind,
-    client::locker::Locker,
-    runtime::{Moment, Mutex, watch},
-    types::{
-        JobRequest,
-        history::History,
-        job_request::{KnownPause, KnownTrigger},
+    client::{
+        jobs::{
+            history::History,
+            job_request::{JobRequest, KnownPause, KnownTrigger},
+        },
+        locker::Locker,
     },
+    runtime::{Moment, Mutex, watch},
 };
 
 pub(super) struct Monitor {

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use super::{
     job_status::{JobOutcome, JobRun},
-    options::millis,
-    schedule::{Occurrence, Schedule, is_plausible, system_time},
+    schedule::{Occurrence, Schedule, system_time},
 };
+use crate::types::{options::millis, skew::is_plausible};
 
 /// Bounds the size of the record.
 const MAX_SCHEDULES: usize = 4;

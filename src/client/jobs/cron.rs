@@ -8,6 +8,8 @@ use croner::{
 };
 use jiff::{SignedDuration, Timestamp, ZonedDateTime, tz::TimeZone};
 
+use crate::types::error_debug::debug_as_display;
+
 /// Each field's name and highest value. Saturday ends the week, so `1/2` does not include Sunday.
 const FIELDS: [(&str, u8); 6] = [
     ("second", 59),
@@ -31,6 +33,8 @@ pub struct ScheduleError {
     value: String,
     reason: String,
 }
+
+debug_as_display!(ScheduleError);
 
 impl ScheduleError {
     fn new(field: &'static str, value: &str, reason: &str) -> Self {

@@ -32,10 +32,8 @@
 
 use std::time::Duration;
 
-use super::{record::Record, schedule::is_plausible};
+use crate::types::{record::Record, skew::is_plausible};
 
-/// How often each replica reads a job's records.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// A run that no replica has started after this many milliseconds is dropped.
 const TRIGGER_LIFETIME_MS: u64 = 24 * 3_600_000;
 

@@ -17,11 +17,12 @@ use std::time::{Duration, SystemTime};
 use url::form_urlencoded::{self, Serializer};
 
 use super::{Deployment, History, Retry};
-use crate::types::{
-    job_status::{JobOutcome, JobRun},
-    options::millis,
-    record::Record,
-    schedule::{Occurrence, system_time},
+use crate::{
+    client::jobs::{
+        job_status::{JobOutcome, JobRun},
+        schedule::{Occurrence, system_time},
+    },
+    types::{options::millis, record::Record},
 };
 
 impl History {

@@ -7,12 +7,10 @@ use std::{
 
 #[cfg(feature = "cron")]
 use super::cron::{Expression, ScheduleError, ZonedCron};
-use super::options::{OptionsError, millis};
+use crate::types::options::{OptionsError, millis};
 
 const EVERY: &str = "@every ";
 const UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
-/// The clock skew that cannot cause a duplicate run.
-pub(crate) const MAX_SKEW: Duration = Duration::from_secs(300);
 const MIN_PERIOD: Duration = Duration::from_millis(100);
 /// Even a punctual run needs some time to acquire its lock.
 const MIN_CATCH_UP: Duration = Duration::from_secs(5);
@@ -212,11 +210,6 @@ impl fmt::Display for Schedule {
             Times::Cron(cron) => cron.fmt(f),
         }
     }
-}
-
-/// Whether a stored time can come from a clock that is at most [`MAX_SKEW`] ahead.
-pub(crate) fn is_plausible(stored: u64, now: u64) -> bool {
-    stored.saturating_sub(now) <= millis(MAX_SKEW)
 }
 
 pub(crate) fn system_time(unix_ms: u64) -> SystemTime {

@@ -17,6 +17,8 @@ use std::time::{Duration, SystemTime};
 pub(crate) struct Moment(u64);
 
 impl Moment {
+    /// A time that has always passed.
+    pub(crate) const ORIGIN: Self = Self(0);
     /// A deadline that is never reached.
     pub(crate) const NEVER: Self = Self(u64::MAX);
 

@@ -41,3 +41,35 @@ impl<T> FutureSet<T> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::runtime::Mutex;
+
+    // The order of Redis commands depends on this, and `FuturesUnordered` does not promise it.
+    #[test]
+    fn futures_are_first_polled_in_insertion_order() {
+        let started = Arc::new(Mutex::new(Vec::new()));
+        let mut set = FutureSet::<()>::default();
+        for number in 0..1_000 {
+            let started = Arc::clone(&started);
+            set.push(async move {
+                started.lock().push(number);
+                // A future that wakes itself returns to the queue among the new ones.
+                tokio::task::yield_now().await;
+                pending::<()>().await;
+            });
+            if number % 97 == 0 {
+                assert!(set.next().now_or_never().is_none());
+            }
+        }
+
+        while started.lock().len() < 1_000 {
+            assert!(set.next().now_or_never().is_none());
+        }
+        assert!(started.lock().is_sorted());
+    }
+}

@@ -19,8 +19,9 @@ use crate::{
             AdmissionEpoch, FleetKeys, Marker, Operation, mirror,
             read_keys::{self, KeyRead, Values},
             remaining_ttl,
-            script::{Response, Script, copy_record, exists, mirrored_batch, update_record},
+            script::{Script, copy_record, exists, mirrored_batch, update_record},
         },
+        safety::decode::{Response, decode, decode_batch, only_outcome},
         transport::{reply, request::Encoder},
     },
     types::{Key, NodeFailure, Outcome},
@@ -54,7 +55,7 @@ impl Context<'_> {
         marker_id: &AdmissionEpoch,
     ) -> Outcome {
         if self.encode(sender, |encoder| encoder.needs_batch(operation)) {
-            return reply::only_outcome(self.call_batch(
+            return only_outcome(self.call_batch(
                 sender,
                 std::slice::from_ref(operation),
                 marker_id,
@@ -63,7 +64,7 @@ impl Context<'_> {
 
         let request = self.encode(sender, |encoder| encoder.request(operation, marker_id));
         let (command, arguments) = request.ok_or(NodeFailure::NoScript)?;
-        reply::decode(&self.send(command, &arguments)?.into(), operation)
+        decode(Some(&self.send(command, &arguments)?), operation)
     }
 
     /// Executes a batch.
@@ -75,7 +76,7 @@ impl Context<'_> {
     ) -> Result<Vec<Outcome>, NodeFailure> {
         let request = self.encode(sender, |encoder| encoder.batched(1, operations, marker_id));
         let reply = self.send("EVALSHA", &request.ok_or(NodeFailure::NoScript)?)?;
-        reply::decode_batch(Some(&reply), 1, operations)
+        decode_batch(Some(&reply), 1, operations)
     }
 
     /// Writes the marker if it has not changed since the client read it.

@@ -36,6 +36,66 @@ fn dependencies_point_in_one_direction() {
     assert!(all.is_empty(), "{all:#?}");
 }
 
+/// The modules that the core may import, besides its own.
+const PURE: [&str; 4] = [
+    "crate::runtime::Moment",
+    "crate::types",
+    "crate::backend::redis::by_owner",
+    "crate::backend::redis::protocol",
+];
+/// Words that perform I/O, read a clock, draw random numbers or share state. The last three are items of
+/// pure modules that do so.
+const EFFECTS: [&str; 17] = [
+    "tokio",
+    "fred",
+    "futures",
+    "tracing",
+    "rand",
+    "uuid",
+    "async",
+    "await",
+    "Instant",
+    "SystemTime",
+    "thread",
+    "static",
+    "Mutex",
+    "atomic",
+    "random",
+    "Link",
+    "Node",
+];
+
+#[test]
+fn core_is_pure() {
+    let core = "crate::backend::redis::safety";
+    let mut modules = load("src");
+    modules.retain(|module, _| is_within(module, core));
+    assert!(!modules.is_empty());
+
+    let effects = |module: &str, text: &str| -> Vec<String> {
+        let is_allowed = |path: &str| PURE.iter().chain([&core]).any(|pure| is_within(path, pure));
+        let mut found = imports(module, text);
+        found.retain(|path| !is_allowed(path));
+
+        let statements = text.lines().filter_map(|line| line.split("//").next());
+        let words =
+            statements.flat_map(|line| line.split(|c: char| !c.is_alphanumeric() && c != '_'));
+        found.extend(words.filter(|word| EFFECTS.contains(word)).map(str::to_owned));
+        found
+    };
+    for (module, text) in &modules {
+        assert_eq!(effects(module, text), [""; 0], "{module}");
+    }
+    for text in [
+        "use crate::runtime::Clock;",
+        "use super::driver::Inbox;",
+        "f().await",
+        "OwnerId::random()",
+    ] {
+        assert_eq!(effects(core, text).len(), 1, "{text}");
+    }
+}
+
 fn load(root: &str) -> Crate {
     let module = |path: &Path| {
         let relative = path.strip_prefix(root).ok()?.with_extension("");

@@ -10,8 +10,7 @@ mod layering;
 mod send_sync;
 mod manifest;
 mod mutants;
-#[path = "../models/queue.rs"]
-mod queue_model;
+mod audit;
 mod kleppmann;
 mod docs;
 #[cfg(unix)]

@@ -2,9 +2,9 @@
 
 #[allow(dead_code, reason = "only the harness applies mutants")]
 #[path = "../mutants/catalog.rs"]
-mod catalog;
+pub(crate) mod catalog;
 #[path = "../mutants/source.rs"]
-mod source;
+pub(crate) mod source;
 
 use std::path::Path;
 

@@ -15,6 +15,9 @@ pub(crate) struct Mutant {
     pub(crate) name: String,
     /// The property that the library has and the mutant lacks.
     pub(crate) rule: String,
+    /// The row of `docs/audit.md` that the mutant violates, if it can break exclusion or token order on Redis.
+    #[allow(dead_code, reason = "only `tests/it` checks it")]
+    pub(crate) invariant: Option<String>,
     /// Restricts `find` to Rust or Lua functions with this name.
     pub(crate) function: Option<String>,
     pub(crate) find: String,

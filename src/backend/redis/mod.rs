@@ -1,6 +1,8 @@
 //! Redlock on Redis and Valkey.
 
+mod by_owner;
 pub(crate) mod protocol;
+pub(crate) mod safety;
 pub(crate) mod transport;
 pub(crate) mod admission;
 pub(crate) mod driver;

@@ -30,8 +30,6 @@
 //!   also orders an update after those that the servers have lost, and that replicas
 //!   [remember](KnownPause).
 
-use std::time::Duration;
-
 use crate::types::{record::Record, skew::is_plausible};
 
 /// A run that no replica has started after this many milliseconds is dropped.
@@ -184,6 +182,8 @@ impl KnownTrigger {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     fn request(text: &str) -> JobRequest {

@@ -7,9 +7,13 @@
 //! A second command replaces the announced TTL, which erases any objections to the first. It also
 //! removes the first command's announcement, so that the first command fails.
 
-use super::{At, Fleet, FleetView, InspectedNode, Refusal, V1_MAX_TTL_MS, Verdict, by_clock};
 use crate::{
-    backend::redis::protocol::{MarkState, Marker},
+    backend::redis::{
+        protocol::{MarkState, Marker},
+        safety::admission::{
+            At, Fleet, FleetView, InspectedNode, Refusal, V1_MAX_TTL_MS, Verdict, by_clock,
+        },
+    },
     types::{DEFAULT_TTL, OwnerId, millis},
 };
 

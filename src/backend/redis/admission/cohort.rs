@@ -6,8 +6,10 @@
 //! Nodes with the marker line `initial` and the same floor have lost no job records, and copy none
 //! to each other.
 
-use super::Observation;
-use crate::backend::redis::protocol::{MarkState, Marker};
+use crate::backend::redis::{
+    protocol::{MarkState, Marker},
+    safety::admission::Observation,
+};
 use crate::types::fencing_token::{FLOORS_PER_MS, FLOORS_SINCE_MS};
 
 /// When and how a node was admitted.

@@ -3,8 +3,7 @@
 //! A node's *marker* records whether it is admitted to vote or waiting in quarantine. A `run_id` identifies a
 //! server process, and a `reign` is the failover epoch of a Sentinel or Cluster master.
 
-use super::Observation;
-use crate::backend::redis::protocol::MarkState;
+use crate::backend::redis::{protocol::MarkState, safety::admission::Observation};
 
 impl Observation {
     /// Returns the sign of data loss that is new since the previous observation, if any.

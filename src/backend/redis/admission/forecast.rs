@@ -6,12 +6,14 @@
 
 use std::time::Duration;
 
-use super::{
-    At, Fleet, FleetView, InspectedNode, Observation, QuarantineReason, Verdict,
-    view::stored_progress,
-};
+use super::QuarantineReason;
 use crate::backend::{
-    redis::protocol::{MarkState, Marker},
+    redis::{
+        protocol::{MarkState, Marker},
+        safety::admission::{
+            At, Fleet, FleetView, InspectedNode, Observation, Verdict, view::stored_progress,
+        },
+    },
     status::NodeState,
 };
 

@@ -2,9 +2,11 @@
 
 use std::{fmt, time::Duration};
 
-use super::InspectedNode;
 use crate::{
-    backend::redis::protocol::{Marker, marker::Cause},
+    backend::redis::{
+        protocol::{Marker, marker::Cause},
+        safety::admission::InspectedNode,
+    },
     types::{DEFAULT_TTL, NodeFailure, millis},
 };
 

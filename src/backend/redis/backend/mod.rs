@@ -26,7 +26,7 @@ use self::{
     occupancy::MAX_KEYS,
 };
 use super::{
-    admission::{Fleet, long_ttl, registry::NodeRegistry},
+    admission::{long_ttl, registry::NodeRegistry},
     driver::{Common, NodeDriver},
     protocol::{Node, admin::Admin, raw_keys::is_own_value},
     quorum::{Quorum, acquire::acquire, attempt::Granted, lease::Lease, renewal::Watchdog},
@@ -34,6 +34,7 @@ use super::{
         copies::Copies,
         restore::{ResourceLocks, Restorer, record_copying},
     },
+    safety::admission::Fleet,
 };
 use crate::{
     backend::{
@@ -163,7 +164,7 @@ impl RedisBackend {
     }
 
     fn hold(&self, granted: Granted, params: &LockParams, resource: Resource) -> Grant {
-        let token = granted.claim.token().unwrap_or(FencingToken::new(0));
+        let token = granted.claim.lease().token().unwrap_or(FencingToken::new(0));
         let was_raised = granted.was_raised;
         Grant {
             lease: self.watch(Lease::new(granted, self.shared(params)), resource),

@@ -7,7 +7,8 @@ use crate::{
         interface::Occupancy,
         redis::{
             protocol::Operation,
-            quorum::{Quorum, round::Round, tally::Tally},
+            quorum::{Quorum, round::Round},
+            safety::tally::Tally,
         },
     },
     types::{AcquireError, Answer, Key, NodeFailure, NodeOutcome, blocking, quorum},
@@ -26,7 +27,7 @@ impl Quorum {
     ) -> Result<Vec<Occupancy>, AcquireError> {
         let started = self.clock.now();
         let mut round = Round::start(vec![NodeOutcome::Pending; self.drivers.len()], |reply_to| {
-            if let Some(driver) = self.drivers.get(reply_to.index) {
+            if let Some(driver) = self.drivers.get(reply_to.index()) {
                 driver.request(Operation::Exists { keys: keys.into() }, limit, reply_to);
             }
         });

@@ -7,19 +7,20 @@
 //! they can join it. Within a batch, the driver sorts the operations by kind without reordering
 //! those on any one lock. Consecutive operations of the same kind and parameters form a group.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::collections::VecDeque;
 
 use foldhash::{HashSet, HashSetExt};
 
-use crate::backend::redis::protocol::{AdmissionEpoch, Operation};
+use crate::backend::redis::{
+    protocol::Operation,
+    safety::{AdmittedId, Cleared},
+};
 
 /// An operation waiting to be sent.
 #[derive(Debug)]
 pub(super) struct Queued {
     pub(super) id: u64,
-    pub(super) operation: Operation,
-    /// The marker ID, if the operation is a vote.
-    pub(super) marker_id: Option<Arc<AdmissionEpoch>>,
+    pub(super) cleared: Cleared,
 }
 
 /// The kinds of operations, in their order within a batch.
@@ -35,18 +36,12 @@ enum Kind {
 impl Queued {
     #[allow(clippy::wildcard_enum_match_arm, reason = "any operation may keep its position")]
     fn kind(&self) -> Kind {
-        match self.operation {
+        match self.cleared.operation() {
             Operation::Extend { .. } => Kind::Extend,
             Operation::Raise { .. } => Kind::Raise,
             Operation::Release { .. } => Kind::Release,
             _ => Kind::Other,
         }
-    }
-
-    /// Whether the operation can join a batch that is sent in `marker_id`.
-    fn may_join(&self, marker_id: &Arc<AdmissionEpoch>) -> bool {
-        self.operation.owner().is_some()
-            && self.marker_id.as_ref().is_none_or(|own| Arc::ptr_eq(own, marker_id))
     }
 }
 
@@ -55,7 +50,7 @@ impl Queued {
 pub(super) enum Command<'a> {
     Single(Queued),
     /// Several operations and their marker ID.
-    Batch(Vec<Queued>, &'a Arc<AdmissionEpoch>),
+    Batch(Vec<Queued>, &'a AdmittedId),
 }
 
 /// A FIFO queue of unsent operations.
@@ -79,13 +74,14 @@ impl Outbox {
     pub(super) fn take<'a>(
         &mut self,
         max_count: usize,
-        marker_id: Option<&'a Arc<AdmissionEpoch>>,
+        marker_id: Option<&'a AdmittedId>,
     ) -> Option<Command<'a>> {
         let max_count = max_count.min(self.0.len());
         match marker_id {
             Some(marker_id) if max_count > 1 => {
                 let candidates = self.0.iter().take(max_count);
-                let count = candidates.take_while(|queued| queued.may_join(marker_id)).count();
+                let count =
+                    candidates.take_while(|queued| queued.cleared.may_join(marker_id)).count();
                 if count > 1 {
                     let batch = self.0.drain(..count).collect();
                     return Some(Command::Batch(grouped(batch), marker_id));
@@ -105,7 +101,7 @@ fn grouped(mut batch: Vec<Queued>) -> Vec<Queued> {
         // A segment ends before the first operation that could overtake one on the same lock.
         let mut moved_back = HashSet::with_capacity(rest.len());
         let independent = rest.iter().take_while(|queued| {
-            let key = queued.operation.key();
+            let key = queued.cleared.operation().key();
             if queued.kind() == Kind::Other {
                 !moved_back.contains(&key)
             } else {
@@ -126,22 +122,23 @@ fn grouped(mut batch: Vec<Queued>) -> Vec<Queued> {
 mod tests {
     use super::*;
     use crate::{
-        backend::redis::protocol::FleetKeys,
+        backend::redis::safety::MarkerId,
         types::{Key, OwnerId},
     };
 
-    fn marker_id() -> Arc<AdmissionEpoch> {
-        Arc::new(AdmissionEpoch { keys: FleetKeys::with_prefix(""), mark: "m".to_owned() })
+    fn marker_id() -> AdmittedId {
+        AdmittedId::named("m")
     }
 
     fn take_all(
-        queued: Vec<(Operation, Option<Arc<AdmissionEpoch>>)>,
+        queued: Vec<(Operation, Option<AdmittedId>)>,
         max_count: usize,
-        marker_id: Option<&Arc<AdmissionEpoch>>,
+        marker_id: Option<&AdmittedId>,
     ) -> Vec<Vec<u64>> {
         let mut outbox = Outbox::default();
         for (id, (operation, marker_id)) in (0..).zip(queued) {
-            outbox.put(Queued { id, operation, marker_id });
+            let cleared = Cleared::unchecked(operation, marker_id.map(MarkerId::Admitted));
+            outbox.put(Queued { id, cleared });
         }
         std::iter::from_fn(|| {
             let batch = match outbox.take(max_count, marker_id)? {
@@ -153,13 +150,13 @@ mod tests {
         .collect()
     }
 
-    fn acquire(marker_id: &Arc<AdmissionEpoch>) -> (Operation, Option<Arc<AdmissionEpoch>>) {
+    fn acquire(marker_id: &AdmittedId) -> (Operation, Option<AdmittedId>) {
         let (key, owner) = (Key::new("k"), OwnerId::random());
         let acquire = Operation::Acquire { key, owner, ttl_ms: 1, idle_ms: 0, number: 0 };
-        (acquire, Some(Arc::clone(marker_id)))
+        (acquire, Some(marker_id.clone()))
     }
 
-    fn release() -> (Operation, Option<Arc<AdmissionEpoch>>) {
+    fn release() -> (Operation, Option<AdmittedId>) {
         let (key, owner) = (Key::new("k"), OwnerId::random());
         (Operation::Release { key, owner }, None)
     }
@@ -196,7 +193,7 @@ mod tests {
 
     #[test]
     fn batching_requires_the_current_marker_id() {
-        let (marker_id, other) = (marker_id(), marker_id());
+        let (marker_id, other) = (marker_id(), AdmittedId::named("other"));
         let all = || vec![release(), acquire(&other), release()];
         assert_eq!(take_all(all(), 8, Some(&marker_id)), [[0], [1], [2]]);
         assert_eq!(take_all(all(), 8, None), [[0], [1], [2]]);

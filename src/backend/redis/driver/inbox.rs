@@ -5,10 +5,10 @@ use std::{
     mem,
     sync::Arc,
     task::{Poll, Waker},
-    time::Duration,
 };
 
 use crate::{
+    backend::redis::safety::{Reply, Stamp},
     runtime::{Mutex, MutexGuard},
     types::{Answer, NodeFailure, Outcome},
 };
@@ -20,7 +20,7 @@ pub(crate) struct Inbox(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    replies: Vec<Reply>,
+    replies: Vec<Delivery>,
     reader: Option<Waker>,
     /// How many successful replies the reader is waiting for.
     wanted: usize,
@@ -28,8 +28,9 @@ struct State {
 
 impl State {
     fn is_ready(&self) -> bool {
-        let is_success =
-            |reply: &Reply| matches!(reply.outcome, Ok(Answer::Done | Answer::Counted(_)));
+        let is_success = |delivery: &Delivery| {
+            matches!(delivery.reply.outcome(), Ok(Answer::Done | Answer::Counted(_)))
+        };
         self.replies.len() >= self.wanted || !self.replies.iter().all(is_success)
     }
 }
@@ -37,14 +38,11 @@ impl State {
 /// Up to this length, the buffer grows by one element at a time.
 const FEW: usize = 4;
 
-/// The outcome of a call, with its round and node index.
+/// A reply, and the number of the round that awaits it.
 #[derive(Debug)]
-pub(crate) struct Reply {
+pub(crate) struct Delivery {
     pub(crate) round: u64,
-    pub(crate) index: usize,
-    pub(crate) outcome: Outcome,
-    /// For a hand-off, the time from the request to the start of the vote. Otherwise zero.
-    pub(crate) later: Duration,
+    pub(crate) reply: Reply,
     /// Whether the driver refuses this owner, because a request on a lost connection could still
     /// hand its vote to another waiter.
     pub(crate) is_in_doubt: bool,
@@ -53,33 +51,46 @@ pub(crate) struct Reply {
 /// The destination of a call's outcome.
 #[derive(Clone, Debug)]
 pub(crate) struct ReplyTo {
-    pub(crate) round: u64,
-    pub(crate) index: usize,
-    pub(crate) to: Arc<Inbox>,
+    round: u64,
+    stamp: Stamp,
+    to: Arc<Inbox>,
 }
 
 impl ReplyTo {
+    /// Returns the destination for a reply of the node at `index`. No lease records that reply,
+    /// unless the destination is [`stamped`](Self::stamped).
+    pub(crate) fn new(to: &Arc<Inbox>, round: u64, index: usize) -> Self {
+        Self { round, stamp: Stamp::unrecorded(index), to: Arc::clone(to) }
+    }
+
+    /// Makes this the destination of the request with this stamp.
+    pub(crate) fn stamped(self, stamp: Stamp) -> Self {
+        Self { stamp, ..self }
+    }
+
+    /// Returns the node's index.
+    pub(crate) fn index(&self) -> usize {
+        self.stamp.node()
+    }
+
+    pub(super) fn stamp(&self) -> Stamp {
+        self.stamp
+    }
+
     /// Delivers the outcome. It is ignored if the round is over.
     pub(crate) fn send(self, outcome: Outcome) {
-        self.send_later(outcome, Duration::ZERO);
+        let reply = self.stamp.reply(outcome);
+        self.deliver(reply);
     }
 
-    /// Delivers a hand-off that occurred `later` than the request.
-    pub(crate) fn send_later(self, outcome: Outcome, later: Duration) {
-        let Self { round, index, to } = self;
-        to.put(Reply { round, index, outcome, later, is_in_doubt: false });
+    pub(super) fn deliver(self, reply: Reply) {
+        self.to.put(Delivery { round: self.round, reply, is_in_doubt: false });
     }
 
-    /// Delivers the failure of an owner that [is in doubt](Reply::is_in_doubt).
-    pub(super) fn send_in_doubt(self, failure: NodeFailure) {
-        let Self { round, index, to } = self;
-        to.put(Reply {
-            round,
-            index,
-            outcome: Err(failure),
-            later: Duration::ZERO,
-            is_in_doubt: true,
-        });
+    /// Delivers the failure of an owner that [is in doubt](Delivery::is_in_doubt).
+    pub(crate) fn send_in_doubt(self, failure: NodeFailure) {
+        let reply = self.stamp.reply(Err(failure));
+        self.to.put(Delivery { round: self.round, reply, is_in_doubt: true });
     }
 }
 
@@ -88,7 +99,7 @@ impl Inbox {
         self.0.lock()
     }
 
-    fn put(&self, reply: Reply) {
+    fn put(&self, reply: Delivery) {
         let mut state = self.state();
         // Replies that arrive after the decision may stay here for as long as the lock is held.
         if state.replies.len() < FEW {
@@ -104,14 +115,14 @@ impl Inbox {
     }
 
     /// Removes and returns the replies received so far, in order.
-    pub(crate) fn take(&self) -> Vec<Reply> {
+    pub(crate) fn take(&self) -> Vec<Delivery> {
         mem::take(&mut self.state().replies)
     }
 
     /// Waits for `wanted` replies, or for any that is not a success. Cancel safe.
     ///
     /// If the task is woken for another reason, such as a timeout, this also returns fewer replies.
-    pub(crate) async fn wait(&self, wanted: usize) -> Vec<Reply> {
+    pub(crate) async fn wait(&self, wanted: usize) -> Vec<Delivery> {
         // A reader that always finds replies must not starve other tasks.
         tokio::task::consume_budget().await;
         poll_fn(|context| {
@@ -140,9 +151,9 @@ mod tests {
     #[tokio::test]
     async fn cancelled_wait_loses_no_replies() {
         let inbox = Arc::new(Inbox::default());
-        let send =
-            |index| ReplyTo { round: 7, index, to: Arc::clone(&inbox) }.send(Ok(Answer::Done));
-        let indices = |replies: Vec<Reply>| replies.iter().map(|r| r.index).collect::<Vec<_>>();
+        let send = |index| ReplyTo::new(&inbox, 7, index).send(Ok(Answer::Done));
+        let indices =
+            |replies: Vec<Delivery>| replies.iter().map(|r| r.reply.node()).collect::<Vec<_>>();
         assert!(inbox.wait(1).now_or_never().is_none());
         send(2);
         send(1);

@@ -8,8 +8,9 @@ use std::{
     },
 };
 
-use super::{ByOwner, ReplyTo};
+use super::ReplyTo;
 use crate::{
+    backend::redis::by_owner::ByOwner,
     runtime::Moment,
     types::{Key, NodeFailure, Outcome, OwnerId},
 };

@@ -1,12 +1,7 @@
 //! The states of the [admission](super::admission) state machine.
 
-use std::sync::Arc;
-
 use crate::backend::{
-    redis::{
-        admission::Refusal,
-        protocol::{AdmissionEpoch, Marker},
-    },
+    redis::{protocol::Marker, safety::admission::Refusal},
     status::{NodeState, Transient},
 };
 
@@ -29,7 +24,6 @@ pub(super) enum Phase {
     Rechecking,
     /// The node is admitted.
     Voting {
-        marker_id: Arc<AdmissionEpoch>,
         /// The marker to write before the next vote, while a fleet reset watches for running clients.
         unwatched: Option<Box<Marker>>,
     },

@@ -2,7 +2,7 @@
 //!
 //! 1. [Check](Nodes::check_locks) that no node stores a lock with a long TTL.
 //! 2. [Announce](Fleet::announcement) the wait in each marker. A connected client that holds a lock
-//!    with a long TTL [reports it there](crate::backend::redis::admission::long_ttl), even if the nodes lost its key.
+//!    with a long TTL [reports it there](FleetView::hold_ttl), even if the nodes lost its key.
 //! 3. Wait until every lost lock with an ordinary TTL has expired, and repeat the check.
 //! 4. [Admit](Fleet::cleared_marker) the nodes, unless one has lost data or its announcement since step 2.
 //!
@@ -19,8 +19,9 @@ use crate::{
         admit::{AdmitError, FleetAdmission},
         interface::RecordKind,
         redis::{
-            admission::{At, Fleet, FleetView, Observation, by_operator::AdmitCommand},
+            admission::by_operator::AdmitCommand,
             protocol::{Marker, Node, admin::Admin},
+            safety::admission::{At, Fleet, FleetView, Observation},
             transport::reply::is_transient,
         },
     },

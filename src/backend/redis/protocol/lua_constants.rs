@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::{
-    FleetKeys, Marker,
+    Marker,
     marker::ID_LEN,
     script::{ACL_REPORT, DONE, FAILED, MISSING, NOT_ADMITTED, OVERTAKEN, QUEUED, TAKEN},
 };
@@ -19,7 +19,7 @@ use crate::types::{DETACHED, FencingToken, OwnerId};
 fn expected() -> BTreeMap<&'static str, String> {
     let owner_id_length = OwnerId::random().to_string().len();
     let marker = Marker { id: "0".repeat(ID_LEN), ..Marker::blank() };
-    let marker_id = marker.waiting_marker_id(&FleetKeys::with_prefix("q:")).mark;
+    let marker_id = marker.waiting_mark();
     let before_state = marker_id.find("state: waiting").unwrap();
 
     BTreeMap::from([

@@ -3,7 +3,6 @@
 //! A [`Node`] opens successive [`Link`]s. Each link is exactly one connection, so state from before
 //! and after a reconnection cannot be confused. Higher layers depend only on these traits.
 
-pub(crate) mod fencing;
 pub(crate) mod marker;
 pub(crate) mod server_info;
 mod operation;

@@ -4,7 +4,10 @@
 //! listed from its first request until its release is queued or the watchdog has its lease.
 
 use crate::{
-    backend::redis::driver::{ByOwner, NodeDriver, Release},
+    backend::redis::{
+        by_owner::ByOwner,
+        driver::{NodeDriver, Release},
+    },
     runtime::{Moment, Mutex, MutexGuard},
     types::{Key, OwnerId},
 };

@@ -4,11 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::timeout;
 
-use super::{
-    claim::Claim,
-    tally::{Decision, Tally},
+use super::claim::Claim;
+use crate::{
+    backend::redis::safety::tally::{Decision, Tally},
+    types::NodeFailure,
 };
-use crate::types::NodeFailure;
 
 /// Decides on the requests in flight, within `limit`.
 pub(crate) async fn decide(claim: &mut Claim, limit: Duration) -> Decision {
@@ -27,6 +27,6 @@ pub(crate) async fn decide(claim: &mut Claim, limit: Duration) -> Decision {
     }
 
     // Drivers enforce the timeout too, but not if they are overloaded or their runtime is stalled.
-    votes.give_up(&NodeFailure::Timeout { after: limit });
+    votes.lease.give_up(&NodeFailure::Timeout { after: limit });
     Tally::of(votes.outcomes()).decision().unwrap_or(Decision::NoQuorum)
 }

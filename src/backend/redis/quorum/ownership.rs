@@ -7,8 +7,10 @@
 //! lock to another client. If one node restarts while a waiter has the key on another, the lock is
 //! at risk but not lost.
 
-use super::tally::{Ownership, Tally};
-use crate::types::{Answer, NodeFailure, NodeOutcome, blocking};
+use crate::{
+    backend::redis::safety::tally::{Ownership, Tally},
+    types::{Answer, NodeFailure, NodeOutcome, blocking},
+};
 
 static UNKNOWN: NodeOutcome = NodeOutcome::Failed(NodeFailure::NotAsked);
 static MISSING: NodeOutcome = NodeOutcome::Answered(Answer::Missing);

@@ -18,13 +18,16 @@ use tokio::time::Instant;
 
 use super::{
     Quorum,
-    claim::{Claim, IfHeld},
+    claim::Claim,
     decision::decide,
     retry::{RetrySchedule, disconnected_nodes},
-    tally::{Decision, Tally},
     throttle::{Permit, Pool},
 };
 use crate::{
+    backend::redis::safety::{
+        IfHeld,
+        tally::{Decision, Tally},
+    },
     runtime::Timer,
     types::{LockParams, NodeOutcome},
 };
@@ -53,6 +56,7 @@ pub(super) async fn queue<'q>(
     let mut schedule = RetrySchedule::new(params, claim.owner());
     let mut timer = Timer::default();
     let mut log = WaitLog::default();
+    let key = claim.key().clone();
 
     claim.send(0..claim.votes.len(), waiting_params, IfHeld::Queue);
     loop {
@@ -75,16 +79,15 @@ pub(super) async fn queue<'q>(
         // 3. Sleep until a reply or hand-off arrives, or a retry is ready. A retry waits until it is due,
         //    and then for a permit. Both waits stop at `end`, so the permit may remain `None`.
         let (due, targets) = schedule.next(&claim.votes);
-        let (key, votes) = claim.key_and_votes();
         let retry_ready = async {
             timer.until(Some((due.min(end), ()))).await;
             if permit.is_none() {
-                *permit = quorum.permit(key, Pool::Polls, end).await;
+                *permit = quorum.permit(&key, Pool::Polls, end).await;
             }
         };
         tokio::select! {
             biased;
-            latency = votes.next(|| quorum.clock.now()) => {
+            latency = claim.votes.next(|| quorum.clock.now()) => {
                 schedule.answered_after(latency);
                 // A lost connection cannot deliver a hand-off, so queue again on those nodes.
                 claim.send(disconnected_nodes(&claim.votes), waiting_params, IfHeld::Queue);

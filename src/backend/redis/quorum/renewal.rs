@@ -28,16 +28,21 @@ use tokio::{sync::Notify, time::sleep};
 use super::{
     lease::{Lease, SharedLease},
     ownership,
-    tally::{Ownership, Tally},
 };
 use crate::{
     backend::{
         headroom::{Demand, Headroom},
         loss::expire_without_runtime,
-        redis::driver::{Inbox, Reply, ReplyTo},
+        redis::{
+            driver::{Delivery, Inbox, ReplyTo},
+            safety::{
+                Reply,
+                tally::{Ownership, Tally},
+            },
+        },
     },
     runtime::{Clock, Moment, Mutex, MutexGuard},
-    types::{Answer, NodeOutcome, Outcome},
+    types::{Answer, NodeOutcome},
 };
 
 /// How often the clock is polled while locks are held. Unlike timers, the clock includes time
@@ -242,8 +247,11 @@ impl Renewal {
     }
 
     /// Records one node's reply, here and in the lease.
-    fn record_reply(&mut self, index: usize, outcome: Outcome) {
-        self.lease.renewal_answered(index, &outcome, self.started);
+    fn record_reply(&mut self, reply: &Reply) {
+        self.lease.renewal_answered(reply);
+
+        let index = reply.node();
+        let outcome = reply.outcome().clone();
         if outcome == Ok(Answer::Missing) {
             self.missing.push(index);
         }
@@ -281,7 +289,7 @@ impl Renewal {
     /// Restores the key on the nodes that reported it missing.
     fn repair(&mut self, inbox: &Arc<Inbox>) {
         for index in mem::take(&mut self.missing) {
-            self.lease.repair(ReplyTo { round: NO_ROUND, index, to: Arc::clone(inbox) });
+            self.lease.repair(ReplyTo::new(inbox, NO_ROUND, index));
         }
     }
 
@@ -297,8 +305,8 @@ struct Task {
     max_count: usize,
     /// Leases whose renewal is delayed by that limit, ordered by expiry.
     waiting: BTreeMap<(Moment, u64), SharedLease>,
-    /// Renewals with outstanding replies. Each has its own number, so that a late reply is never
-    /// credited with a later renewal's start time.
+    /// Renewals with outstanding replies. Each has its own number, so that a late reply does not
+    /// decide a later renewal.
     rounds: HashMap<u64, Renewal>,
     /// Leases whose renewal is queued or undecided.
     renewing: HashSet<u64>,
@@ -318,7 +326,7 @@ impl Task {
             }
             tokio::select! {
                 biased;
-                replies = self.inbox.wait(1) => replies.into_iter().for_each(|reply| self.answered(reply)),
+                replies = self.inbox.wait(1) => replies.iter().for_each(|delivery| self.answered(delivery)),
                 () = self.shared.wake.notified() => {}
                 () = rest(next) => {}
             }
@@ -422,7 +430,7 @@ impl Task {
         while self.renewing.len().saturating_sub(self.waiting.len()) < self.max_count {
             let Some(((_, id), lease)) = self.waiting.pop_first() else { return };
             let round = self.last_round.wrapping_add(1);
-            let to = |index| ReplyTo { round, index, to: Arc::clone(&self.inbox) };
+            let to = |index| ReplyTo::new(&self.inbox, round, index);
             let Some(started) = lease.renew(to) else {
                 self.renewing.remove(&id);
                 continue;
@@ -440,9 +448,9 @@ impl Task {
     }
 
     /// Records a node's reply, and applies the verdict if that reply decides its round.
-    fn answered(&mut self, reply: Reply) {
-        let Some(round) = self.rounds.get_mut(&reply.round) else { return };
-        round.record_reply(reply.index, reply.outcome);
+    fn answered(&mut self, delivery: &Delivery) {
+        let Some(round) = self.rounds.get_mut(&delivery.round) else { return };
+        round.record_reply(&delivery.reply);
 
         if let Some(verdict) = round.take_verdict() {
             if verdict == Ownership::Ours {
@@ -452,7 +460,7 @@ impl Task {
 
             // Cancel the round's timeout, and allow the lease's next renewal. If the timeout has already
             // fired, `renewing` may now list the lease for a retry, so that entry must stay.
-            let is_in_time = self.timeouts.remove(&(round.timeout(), reply.round));
+            let is_in_time = self.timeouts.remove(&(round.timeout(), delivery.round));
             if is_in_time {
                 self.renewing.remove(&round.id);
             }
@@ -471,7 +479,7 @@ impl Task {
             round.repair(&self.inbox);
         }
         if Tally::of(&round.outcomes).is_complete() {
-            self.rounds.remove(&reply.round);
+            self.rounds.remove(&delivery.round);
         }
     }
 }

@@ -7,9 +7,12 @@ use std::time::Duration;
 use futures::FutureExt;
 use tokio::{sync::oneshot, time::timeout};
 
-use super::{Quorum, claim::Claim, decision::decide, tally::Decision};
+use super::{Quorum, claim::Claim, decision::decide};
 use crate::{
-    backend::redis::driver::{NodeDriver, Release},
+    backend::redis::{
+        driver::{NodeDriver, Release},
+        safety::tally::Decision,
+    },
     runtime::Moment,
     types::{
         Answer, Key, LockParams, NodeFailure, NodeOutcome, NodeReports, Origin, OwnerId, TicketId,

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{tally::PerNode, votes::Votes};
+use super::collector::VoteCollector;
 use crate::{
+    backend::redis::safety::tally::PerNode,
     runtime::{Backoff, due_after},
     types::{Answer, LockParams, NodeFailure, NodeOutcome, NodeReports, OwnerId, quorum},
 };
@@ -39,7 +40,7 @@ pub(super) enum Again {
 
 impl Again {
     /// Returns the indices of these nodes.
-    pub(super) fn indices(self, votes: &Votes) -> Vec<usize> {
+    pub(super) fn indices(self, votes: &VoteCollector) -> Vec<usize> {
         votes.indices(|outcome| match self {
             Self::Others => !outcome.is_done() && *outcome != NodeOutcome::Pending,
             Self::Offer => outcome.is_done(),
@@ -87,7 +88,7 @@ impl RetrySchedule {
     }
 
     /// Returns the time and targets of the next retry.
-    pub(crate) fn next(&mut self, votes: &Votes) -> (Instant, Again) {
+    pub(crate) fn next(&mut self, votes: &VoteCollector) -> (Instant, Again) {
         self.schedule_offer(votes);
         self.must_poll = votes
             .outcomes()
@@ -102,7 +103,7 @@ impl RetrySchedule {
     }
 
     /// Keeps an offer scheduled while the votes are split. Its delay doubles with each offer.
-    fn schedule_offer(&mut self, votes: &Votes) {
+    fn schedule_offer(&mut self, votes: &VoteCollector) {
         let is_held_by_other = |outcome: &NodeOutcome| {
             matches!(outcome, NodeOutcome::Answered(Answer::Queued { .. } | Answer::Taken { .. }))
         };
@@ -129,7 +130,7 @@ impl RetrySchedule {
 
     /// Returns the time until a quorum of keys expires without renewal. Expiry triggers no
     /// hand-off.
-    fn free_after(&self, votes: &Votes) -> Duration {
+    fn free_after(&self, votes: &VoteCollector) -> Duration {
         let free_after = |outcome: &NodeOutcome| match outcome {
             NodeOutcome::Answered(Answer::Queued { remaining } | Answer::Taken { remaining }) => {
                 remaining.unwrap_or(Duration::MAX)
@@ -149,7 +150,7 @@ impl RetrySchedule {
 
     /// Whether the votes stay split although no node has queued this waiter. Without the ACL
     /// permissions for queues, an offer only extends the vote.
-    pub(super) fn is_deadlocked(&self, votes: &Votes) -> bool {
+    pub(super) fn is_deadlocked(&self, votes: &VoteCollector) -> bool {
         let is_open = |outcome: &NodeOutcome| {
             matches!(outcome, NodeOutcome::Pending | NodeOutcome::Answered(Answer::Queued { .. }))
         };
@@ -174,7 +175,7 @@ impl RetrySchedule {
 }
 
 /// Returns the nodes whose connection was lost, and which therefore cannot deliver a hand-off.
-pub(super) fn disconnected_nodes(votes: &Votes) -> Vec<usize> {
+pub(super) fn disconnected_nodes(votes: &VoteCollector) -> Vec<usize> {
     votes
         .indices(|outcome| matches!(outcome, NodeOutcome::Failed(NodeFailure::Disconnected { .. })))
 }

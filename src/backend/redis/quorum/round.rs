@@ -1,19 +1,23 @@
 //! Sends one operation to several nodes concurrently, and collects the outcomes.
 
-use std::{sync::Arc, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 
 use tokio::time::timeout;
 
-use super::tally::replies_needed;
 use crate::{
-    backend::redis::driver::{Inbox, Reply, ReplyTo},
-    types::{NodeFailure, NodeOutcome},
+    backend::redis::{
+        driver::{Delivery, Inbox, ReplyTo},
+        safety::Reply,
+    },
+    types::{NodeFailure, NodeOutcome, quorum},
 };
 
 /// The outcomes of one round so far, including any that arrive after the decision.
 #[derive(Debug)]
 pub(crate) struct Round {
     outcomes: Box<[NodeOutcome]>,
+    /// The replies behind those outcomes, for a lease to record.
+    replies: Vec<Delivery>,
     inbox: Arc<Inbox>,
 }
 
@@ -24,10 +28,10 @@ impl Round {
         let inbox = Arc::default();
         for (index, outcome) in known.iter().enumerate() {
             if *outcome == NodeOutcome::Pending {
-                send(ReplyTo { round: 0, index, to: Arc::clone(&inbox) });
+                send(ReplyTo::new(&inbox, 0, index));
             }
         }
-        Self { outcomes: known.into(), inbox }
+        Self { outcomes: known.into(), replies: Vec::new(), inbox }
     }
 
     /// Adds a node to the round, and returns the destination for its reply.
@@ -35,7 +39,7 @@ impl Round {
         if let Some(outcome) = self.outcomes.get_mut(index) {
             *outcome = NodeOutcome::Pending;
         }
-        ReplyTo { round: 0, index, to: Arc::clone(&self.inbox) }
+        ReplyTo::new(&self.inbox, 0, index)
     }
 
     /// Waits for the next replies. Cancel safe.
@@ -79,11 +83,23 @@ impl Round {
         &self.outcomes
     }
 
-    fn note(&mut self, replies: Vec<Reply>) {
-        for reply in replies {
-            if let Some(slot) = self.outcomes.get_mut(reply.index) {
-                *slot = reply.outcome.into();
+    /// Removes and returns the replies that [`outcomes`](Self::outcomes) has reflected so far.
+    pub(super) fn take_replies(&mut self) -> impl Iterator<Item = Reply> + use<> {
+        mem::take(&mut self.replies).into_iter().map(|delivery| delivery.reply)
+    }
+
+    fn note(&mut self, replies: Vec<Delivery>) {
+        for Delivery { reply, .. } in &replies {
+            if let Some(slot) = self.outcomes.get_mut(reply.node()) {
+                *slot = reply.outcome().clone().into();
             }
+        }
+
+        if self.replies.is_empty() {
+            // This saves an allocation for each release.
+            self.replies = replies;
+        } else {
+            self.replies.extend(replies);
         }
     }
 
@@ -91,4 +107,14 @@ impl Round {
         let pending = self.outcomes.iter_mut().filter(|o| **o == NodeOutcome::Pending);
         pending.for_each(|outcome| *outcome = NodeOutcome::Failed(failure.clone()));
     }
+}
+
+/// How many further successes must arrive before a decision is possible. Waking the caller for each
+/// of them would be wasted work. After any other outcome, every reply matters.
+pub(super) fn replies_needed<'a>(outcomes: impl Iterator<Item = &'a NodeOutcome> + Clone) -> usize {
+    if outcomes.clone().any(|outcome| !outcome.is_done() && *outcome != NodeOutcome::Pending) {
+        return 1;
+    }
+    let done = outcomes.clone().filter(|outcome| outcome.is_done()).count();
+    quorum(outcomes.count()).saturating_sub(done).max(1)
 }

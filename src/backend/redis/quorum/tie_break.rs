@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{
-    claim::{Claim, IfHeld},
-    decision::decide,
-    tally::{Decision, Tally, quorum},
-};
+use super::{claim::Claim, decision::decide};
 use crate::{
+    backend::redis::safety::{
+        IfHeld,
+        tally::{Decision, Tally, quorum},
+    },
     runtime::Backoff,
     types::{Answer, LockParams, NodeOutcome},
 };

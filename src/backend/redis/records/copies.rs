@@ -21,7 +21,8 @@ use crate::{
         redis::{
             admission::AdmissionRecord,
             protocol::Operation,
-            quorum::{Quorum, lease::Lease, round::Round, tally::Tally},
+            quorum::{Quorum, lease::Lease, round::Round},
+            safety::tally::Tally,
         },
     },
     runtime::Moment,
@@ -260,7 +261,7 @@ impl Copies {
             }
         };
         Round::start((0..self.quorum.drivers.len()).map(initial).collect(), |reply_to| {
-            if let Some(driver) = self.quorum.drivers.get(reply_to.index) {
+            if let Some(driver) = self.quorum.drivers.get(reply_to.index()) {
                 driver.request(operation.clone(), MAX_WAIT.max(self.timeout), reply_to);
             }
         })

@@ -17,17 +17,20 @@ use super::{
     RedisNode,
     commands::Commands,
     connection::RedisLink,
-    reply::{CLOSED_IN_HANDSHAKE, mismatched_reply, timed_out},
+    reply::{CLOSED_IN_HANDSHAKE, timed_out},
 };
 use crate::{
     backend::{
         interface::Pending,
-        redis::protocol::{
-            FleetKeys, Inspection, Marker, Node,
-            admin::{Admin, Page, StoredLock},
-            mirror::{MIRROR_PERMISSIONS, mirror_cursor, next_cursor},
-            remaining_ttl,
-            server_info::info_field,
+        redis::{
+            protocol::{
+                FleetKeys, Inspection, Marker, Node,
+                admin::{Admin, Page, StoredLock},
+                mirror::{MIRROR_PERMISSIONS, mirror_cursor, next_cursor},
+                remaining_ttl,
+                server_info::info_field,
+            },
+            safety::decode::mismatched_reply,
         },
     },
     runtime::Clock,

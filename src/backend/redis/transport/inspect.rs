@@ -18,16 +18,19 @@ use fred::types::Value;
 
 use super::{
     commands::Commands,
-    reply::{escaped_text, mismatched_reply},
+    reply::escaped_text,
     subscription::Subscription,
     write_refusal::{is_out_of_memory, unused_key},
 };
 use crate::{
-    backend::redis::protocol::{
-        FleetKeys, Inspection, InspectionScope, Marker,
-        marker::waited,
-        remaining_ttl,
-        script::{self, Response, Script, V1_MARK_DIGEST, digest},
+    backend::redis::{
+        protocol::{
+            FleetKeys, Inspection, InspectionScope, Marker,
+            marker::waited,
+            remaining_ttl,
+            script::{self, Script, V1_MARK_DIGEST, digest},
+        },
+        safety::decode::{Response, mismatched_reply},
     },
     types::{Key, NodeFailure, fencing_token},
 };

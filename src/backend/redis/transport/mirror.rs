@@ -4,9 +4,12 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use fred::types::Value;
 
-use super::{commands::Commands, reply::mismatched_reply};
+use super::commands::Commands;
 use crate::{
-    backend::redis::protocol::{FleetKeys, Inspection, admin::SCAN_START, mirror, remaining_ttl},
+    backend::redis::{
+        protocol::{FleetKeys, Inspection, admin::SCAN_START, mirror, remaining_ttl},
+        safety::decode::mismatched_reply,
+    },
     runtime::RandomSource,
     types::{Key, NodeFailure},
 };

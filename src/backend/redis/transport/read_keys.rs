@@ -1,11 +1,11 @@
 //! Reads many keys with one script.
 
-use super::{
-    commands::Commands,
-    reply::{escaped_text, mismatched_reply},
-};
+use super::{commands::Commands, reply::escaped_text};
 use crate::{
-    backend::redis::protocol::read_keys::{KeyRead, Values, script},
+    backend::redis::{
+        protocol::read_keys::{KeyRead, Values, script},
+        safety::decode::mismatched_reply,
+    },
     types::NodeFailure,
 };
 

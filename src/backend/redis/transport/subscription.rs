@@ -16,11 +16,11 @@ use fred::{
 
 use super::{
     commands::Commands,
-    reply::{failed_call, is_transient, mismatched_reply},
+    reply::{failed_call, is_transient},
     write_refusal,
 };
 use crate::{
-    backend::redis::protocol::Inspection,
+    backend::redis::{protocol::Inspection, safety::decode::mismatched_reply},
     runtime::{Mutex, MutexGuard},
     types::{Key, NodeFailure},
 };

@@ -121,3 +121,16 @@ async fn partial_grant_does_not_block_the_next_attempt() {
     assert_eq!([owner_on(&cluster, 0), owner_on(&cluster, 1)], [owner.clone(), owner.clone()]);
     assert_ne!(owner, first, "each attempt has a new owner ID");
 }
+
+// A node grants a repeated request of the same owner again, so a reused ID would give a second holder.
+#[tokio::test(start_paused = true)]
+async fn each_attempt_has_its_own_owner_id() {
+    let cluster = SimCluster::new(3);
+    let locker = connect_with(&cluster, impatient()).await;
+    let first = locker.try_acquire("r").await.unwrap();
+    assert!(locker.try_acquire("r").await.unwrap_err().is_contended());
+
+    let first_owner = first.owner_id();
+    first.release().await.unwrap();
+    assert_ne!(locker.try_acquire("r").await.unwrap().owner_id(), first_owner);
+}

@@ -53,7 +53,7 @@ impl<N: Node> Worker<N> {
         tracing::debug!(node = %self.node.name(), failures = self.failures, "connected");
 
         if link.has_ended_stale() {
-            self.in_doubt.clear();
+            self.waiters.lost_connections_ended();
         }
         self.admission.inspect(&link, REPLY_TIMEOUT);
         self.connection = Connection::Open { link, probe_again: None };
@@ -149,7 +149,7 @@ impl<N: Node> Worker<N> {
 
         self.stale.push(link.id().clone());
         let failure = NodeFailure::Disconnected { cause: cause.to_owned() };
-        self.in_doubt.extend(self.queued.end(&failure));
+        self.fail_waiters(&failure);
         self.abort_calls(&failure);
         Some(self.not_connected(NodeFailure::Unreachable { cause: cause.to_owned() }))
     }

@@ -2,6 +2,8 @@
 //!
 //! A node's *marker* records its admission to vote. An *inspection* reads the marker and the server's state.
 
+use std::time::Duration;
+
 use super::{REPLY_TIMEOUT, Worker};
 use crate::{
     backend::redis::{
@@ -10,9 +12,10 @@ use crate::{
             in_flight::{Call, LockRequest},
         },
         protocol::{HandedOver, Node, Operation},
+        safety::Cleared,
     },
     runtime::due_after,
-    types::{Answer, NodeFailure, Outcome},
+    types::{Answer, NodeFailure, Outcome, OwnerId},
 };
 
 impl<N: Node> Worker<N> {
@@ -101,8 +104,7 @@ impl<N: Node> Worker<N> {
     /// Whether an extension that found no key must be repeated after an inspection. Without a marker
     /// ID, as after a rejected inspection, the driver cannot tell a deleted key from one to reclaim.
     fn needs_recheck(&self, request: &LockRequest) -> bool {
-        let knows_marker =
-            request.marker_id.is_some() && self.admission.holder_marker_id().is_some();
+        let knows_marker = request.marker_id.is_some() && self.admission.gate.marker_id().is_some();
         request.vote.is_some()
             && !knows_marker
             && !request.is_rechecked
@@ -110,7 +112,7 @@ impl<N: Node> Worker<N> {
     }
 
     /// Returns the refill that restores a lost key, if this outcome of an extension allows one.
-    fn reclaim(&mut self, request: &LockRequest, outcome: &Outcome) -> Option<Operation> {
+    fn reclaim(&mut self, request: &LockRequest, outcome: &Outcome) -> Option<Cleared> {
         let vote = request.vote?;
         let owner = request.operation.owner()?;
         if !matches!(outcome, Ok(Answer::Done | Answer::Missing)) {
@@ -122,12 +124,12 @@ impl<N: Node> Worker<N> {
 
         if *outcome == Ok(Answer::Done) {
             // The node has the key, so a later deletion in this quarantine must stand.
-            self.admission.reclaims.confirm(owner);
+            self.admission.gate.confirm(owner);
             return None;
         }
 
         let marker_id = request.marker_id.as_ref()?;
-        self.admission.reclaims.refill(&request.operation, marker_id, vote, self.admission.now())
+        self.admission.gate.reclaim(&request.operation, marker_id, vote, self.admission.now())
     }
 
     /// Records and delivers the final outcome of a request.
@@ -144,8 +146,8 @@ impl<N: Node> Worker<N> {
         }
 
         // Record whether a waiter is now in the node's queue. `number` is its request's sequence number.
-        if let Some((owner, number)) = request.waits() {
-            self.queued.replied(owner, number, &outcome);
+        if let Some((owner, number)) = request.operation.waiter() {
+            self.waiters.replied(owner, number, &outcome);
         }
         if matches!(
             outcome,
@@ -171,14 +173,24 @@ impl<N: Node> Worker<N> {
     /// Notifies an owner of a hand-off, or of a forced release, which `wake.lua` gives the number 0.
     pub(super) fn handed_over(&mut self, lock: HandedOver) {
         if lock.number == 0 {
-            return self.queued.wake(lock.owner);
+            return self.wake(lock.owner);
         }
-        let hand_off = self.queued.handed_over(lock, self.admission.now(), self.common.drift);
-        if let Some(hand_off) = hand_off {
-            let deadline = due_after(REPLY_TIMEOUT);
-            self.confirmations.deliver(&self.connection, deadline, REPLY_TIMEOUT, |confirmed| {
-                hand_off.notify(confirmed);
-            });
+        let hand_off = self.waiters.handed_over(lock, self.admission.now(), self.common.drift);
+        let Some((reply_to, reply)) = hand_off else { return };
+
+        let notify = |confirmed| match confirmed {
+            Ok(()) => reply_to.deliver(reply),
+            Err(failure) => reply_to.send(Err(failure)),
+        };
+        let deadline = due_after(REPLY_TIMEOUT);
+        self.confirmations.deliver(&self.connection, deadline, REPLY_TIMEOUT, notify);
+    }
+
+    /// Reports that the key has no time left, so that the owner repeats its request. A request that
+    /// is still in flight needs no repetition.
+    fn wake(&self, owner: OwnerId) {
+        if let Some(reply_to) = self.waiters.queued(owner) {
+            reply_to.clone().send(Ok(Answer::Queued { remaining: Some(Duration::ZERO) }));
         }
     }
 }

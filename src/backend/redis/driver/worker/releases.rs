@@ -14,7 +14,8 @@ use crate::{
                 connection::Connection,
                 in_flight::{Call, Limits},
             },
-            protocol::{Node, Operation},
+            protocol::Node,
+            safety::Cleared,
         },
     },
     runtime::due_after,
@@ -26,9 +27,8 @@ impl<N: Node> Worker<N> {
     pub(super) fn release(&mut self, release: Release, reply_to: Option<ReplyTo>) {
         let owner = release.owner;
         self.cancel_deferred(owner);
-        self.queued.leave(owner);
-        self.in_doubt.remove(&owner);
-        self.admission.reclaims.forget(owner);
+        self.waiters.released(owner);
+        self.admission.gate.released(owner);
 
         // A caller's timeout leaves no time for the window to grow.
         let is_awaited = release.is_awaited;
@@ -113,12 +113,7 @@ impl<N: Node> Worker<N> {
             Some(until) => millis(until.since(self.admission.now())),
             None => 0,
         };
-        let operation = if keep_ms > 0 {
-            Operation::Undo { key, owner, keep_ms }
-        } else {
-            Operation::Release { key, owner }
-        };
-        self.send(Call::Release { owner, limits }, operation);
+        self.send(Call::Release { owner, limits }, Cleared::release(key, owner, keep_ms));
     }
 
     /// Completes the release, or keeps it pending if it may not have run.

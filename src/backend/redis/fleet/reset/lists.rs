@@ -9,7 +9,7 @@ use super::{
     plan::{Survey, Surveyed, is_quorum, marker, recorded_fleet},
 };
 use crate::{
-    backend::redis::{admission::reset_record::Membership, protocol::Marker},
+    backend::redis::protocol::{Marker, marker::reset_record::Membership},
     types::NodeName,
 };
 

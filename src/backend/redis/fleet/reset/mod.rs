@@ -31,11 +31,11 @@ use crate::{
     backend::{
         interface::RecordKind,
         redis::{
-            admission::{
-                Fleet, Refusal, V1_MAX_TTL_MS,
-                reset_record::{RETIRED_FOR, SUSPENDED_WITH, advice},
+            protocol::{
+                MarkState, Marker, Node,
+                marker::reset_record::{RETIRED_FOR, SUSPENDED_WITH, advice},
             },
-            protocol::{MarkState, Marker, Node},
+            safety::admission::{Fleet, Refusal, V1_MAX_TTL_MS},
             transport::RedisNode,
         },
     },

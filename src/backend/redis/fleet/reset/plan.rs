@@ -8,10 +8,8 @@ use std::{
 use super::ResetError;
 use crate::{
     backend::redis::{
-        admission::{
-            UNOBSERVED_TOKENS, V1_MAX_TTL_MS, by_clock, members, reset_record::Membership,
-        },
-        protocol::{FleetKeys, Inspection, MarkState, Marker},
+        protocol::{FleetKeys, Inspection, MarkState, Marker, marker::reset_record::Membership},
+        safety::admission::{UNOBSERVED_TOKENS, V1_MAX_TTL_MS, by_clock, members},
     },
     types::{DEFAULT_TTL, FencingToken, NodeName, millis, quorum},
 };

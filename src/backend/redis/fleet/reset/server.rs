@@ -10,11 +10,11 @@ use crate::{
     backend::{
         interface::RecordKind,
         redis::{
-            admission::refusal::check_server,
             protocol::{
                 AdmissionEpoch, FleetKeys, Inspection, InspectionScope, Link, Marker, Node,
                 Operation, admin::Admin, raw_keys::is_own_value,
             },
+            safety::admission::refusal::check_server,
             transport::RedisNode,
         },
     },

@@ -7,9 +7,9 @@ use super::{
     plan::{Survey, Surveyed, watched_marker},
 };
 use crate::{
-    backend::redis::{
-        admission::reset_record::{RETIRED_FOR, SUSPENDED_WITH},
-        protocol::{FleetKeys, Inspection},
+    backend::redis::protocol::{
+        FleetKeys, Inspection,
+        marker::reset_record::{RETIRED_FOR, SUSPENDED_WITH},
     },
     types::NodeName,
 };

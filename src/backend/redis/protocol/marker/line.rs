@@ -62,7 +62,7 @@ lines! {
     /// - Writers: clients and `fleet reset`.
     /// - Readers: clients, to detect data that was copied from another node.
     Node = "node: ",
-    /// The fleet's nodes, or a sentence in `admission::reset_record` that withdraws the node. Since
+    /// The fleet's nodes, or a sentence in `reset_record` that withdraws the node. Since
     /// 0.1.0; nodes are retired since 0.1.2, and suspended or given successors since 0.1.3.
     ///
     /// - Writers: clients and `fleet reset`.

@@ -11,6 +11,7 @@
 
 mod line;
 mod accessors;
+pub(crate) mod reset_record;
 #[cfg(test)]
 mod tests;
 
@@ -300,11 +301,9 @@ impl Marker {
         AdmissionEpoch { keys: keys.clone(), mark }
     }
 
-    /// Returns the marker ID in the waiting state. It must only be sent with an extension, or
-    /// with the refill that reclaims an unexpired vote.
-    pub(crate) fn waiting_marker_id(&self, keys: &FleetKeys) -> AdmissionEpoch {
-        let mark = format!("{}\n{}{}\n", self.id, Line::State.prefix(), MarkState::Waiting.word());
-        AdmissionEpoch { keys: keys.clone(), mark }
+    /// Returns the start of this marker's text in the waiting state.
+    pub(crate) fn waiting_mark(&self) -> String {
+        format!("{}\n{}{}\n", self.id, Line::State.prefix(), MarkState::Waiting.word())
     }
 
     /// Returns the longest TTL that can have been requested since the quarantine began.

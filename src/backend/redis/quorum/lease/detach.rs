@@ -6,13 +6,8 @@ use super::Lease;
 use crate::{
     backend::redis::{
         protocol::Operation,
-        quorum::{
-            Quorum,
-            acquiring::ALL_NODES,
-            ownership::after_renewal,
-            round::Round,
-            tally::{Ownership, Tally},
-        },
+        quorum::{Quorum, acquiring::ALL_NODES, ownership::after_renewal, round::Round},
+        safety::tally::{Ownership, Tally},
     },
     runtime::Moment,
     types::{
@@ -78,7 +73,7 @@ impl FinalVotes<'_> {
         });
 
         Round::start(initial.collect(), |reply_to| {
-            if let Some(driver) = self.quorum.drivers.get(reply_to.index) {
+            if let Some(driver) = self.quorum.drivers.get(reply_to.index()) {
                 let swap = Operation::Detach {
                     key: key.clone(),
                     owner: self.owner,
@@ -149,22 +144,23 @@ impl Lease {
     /// Ends a valid lease without releasing its keys.
     fn end_for_detach<'a>(&self, quorum: &'a Quorum) -> Result<FinalVotes<'a>, DetachError> {
         let mut state = self.state();
-        if !state.is_valid() {
+        let now = state.claim.now();
+        if !state.claim.lease_mut().start_detaching(now) {
             return Err(DetachError::Lost);
         }
-        state.start_detaching();
+        tracing::debug!(lock = state.claim.key().as_str(), "detaching the lock");
 
-        let votes = &mut state.claim.votes;
-        votes.process_replies();
-        let until = (0..votes.len()).map(|index| votes.until(index)).collect();
+        state.claim.votes.process_replies();
+        let votes = state.lease().votes();
+        let until = (0..quorum.drivers.len()).map(|index| votes.until(index)).collect();
         Ok(FinalVotes { quorum, owner: state.claim.owner(), until })
     }
 
     /// Renews the key on every node that replies in time, so that the ticket can list them all.
     async fn gather_votes(&self) -> Option<Ownership> {
-        let (mut round, started) = self.start_extension(&self.params)?;
+        let (mut round, _) = self.start_extension(&self.params)?;
         round.decided(self.params.node_timeout, all_replied).await;
-        self.note_extension(&mut round, started, *self.params);
+        self.note_extension(&mut round);
         after_renewal(round.outcomes(), |node| self.is_rejoining(node))
     }
 }

@@ -1,6 +1,6 @@
 //! The lifecycle of a granted lock: validity, renewal, loss and release.
 //!
-//! A lease starts in the [`LeasePhase`] `Held`, and *ends* when it leaves that phase.
+//! A lease starts in the phase `Held`, and *ends* when it leaves that phase.
 //!
 //! | From | Event | To |
 //! |---|---|---|
@@ -15,14 +15,12 @@
 //! The guard and the watchdog share the lease. Requests are queued under its mutex, and the drivers
 //! preserve their order, so a renewal cannot follow the release.
 //!
-//! Invariants:
+//! Invariants, in addition to those of [`LeaseState`](crate::backend::redis::safety::LeaseState):
 //!
-//! 1. Validity only moves forward, and never past `max_hold`.
-//! 2. A lease ends once. After that, no renewal or repair starts and it is never reported as held.
-//! 3. An ended lease is released on every node that may have its key. If it is lost early, the keys
+//! 1. An ended lease is released on every node that may have its key. If it is lost early, the keys
 //!    stay until the validity ends or the guard is dropped, because the holder may rely on the
 //!    validity reported earlier.
-//! 4. A loss is signalled before the keys are released, because another thread sends the requests.
+//! 2. A loss is signalled before the keys are released, because another thread sends the requests.
 //!    The exception is an expiry that the holder's own release detects.
 
 mod state;
@@ -30,18 +28,21 @@ mod detach;
 
 use std::{mem, sync::Arc, time::Duration};
 
-use self::state::{LeasePhase, State};
-use super::{Quorum, attempt::Granted, ownership, round::Round, tally::Ownership};
+use self::state::State;
+use super::{Quorum, attempt::Granted, ownership, round::Round};
 use crate::{
     backend::{
         loss::{Expiring, LossSignal},
         loss_log::Terms,
         metrics::Reason,
-        redis::driver::ReplyTo,
+        redis::{
+            driver::ReplyTo,
+            safety::{Reply, tally::Ownership},
+        },
     },
     runtime::{Moment, Mutex, MutexGuard},
     types::{
-        ExtendError, Key, LockParams, NodeOutcome, NodeReports, Outcome, OwnerId, ReleaseError,
+        ExtendError, Key, LockParams, NodeOutcome, NodeReports, OwnerId, ReleaseError,
         validity::{valid_for, valid_until},
     },
 };
@@ -56,30 +57,25 @@ pub(crate) struct Lease {
 /// The result of a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Renewed {
-    /// The lock is valid until this time.
-    Until(Moment),
+    /// The validity lasts at least as long as the renewal requested, or until `max_hold`.
+    Extended,
     /// The lock is permanently lost.
     Lost,
     /// Too few nodes replied. The validity is unchanged.
     Inconclusive { remaining: Duration },
 }
 
-/// Evaluates a renewal that was sent at `started`, for a lock whose validity ends at `until`.
-fn judge_renewal(
-    verdict: Ownership,
-    started: Moment,
-    now: Moment,
-    until: Moment,
-    params: LockParams,
-) -> Renewed {
-    match verdict {
+/// Evaluates a renewal that requested validity until `wanted`, for a lock whose validity now ends at `until`.
+fn judge_renewal(ownership: Ownership, wanted: Moment, now: Moment, until: Moment) -> Renewed {
+    match ownership {
         // The validity ended before the replies arrived. A lost lock stays lost.
         _ if now >= until => Renewed::Lost,
-        Ownership::Ours => {
-            Renewed::Until(until.max(valid_until(started, params.ttl, params.drift)))
-        }
         Ownership::Gone => Renewed::Lost,
-        Ownership::Unknown => Renewed::Inconclusive { remaining: until.since(now) },
+        Ownership::Ours if until >= wanted => Renewed::Extended,
+        // A node may have confirmed the renewal only after its vote expired.
+        Ownership::Ours | Ownership::Unknown => {
+            Renewed::Inconclusive { remaining: until.since(now) }
+        }
     }
 }
 
@@ -87,7 +83,7 @@ impl Expiring for Lease {
     /// Returns the remaining validity, or zero once the lease has ended.
     fn remaining(&self) -> Duration {
         let state = self.state();
-        if state.is_held() { state.valid_until.since(state.claim.now()) } else { Duration::ZERO }
+        state.lease().remaining(state.claim.now())
     }
 
     fn loss(&self) -> &LossSignal {
@@ -97,13 +93,11 @@ impl Expiring for Lease {
 
 impl Lease {
     pub(crate) fn new(granted: Granted, params: Arc<LockParams>) -> Self {
-        let Granted { mut claim, started, valid_until, .. } = granted;
+        let Granted { mut claim, started, .. } = granted;
         claim.hold_ttl(params.ttl);
-        let hold_until = params.max_hold.map_or(Moment::NEVER, |max_hold| started.plus(max_hold));
-        let state = State::held(claim, valid_until, hold_until);
         let loss = LossSignal::default();
         loss.set_terms(Terms::new(&params, started));
-        Self { params, loss, state: Mutex::new(state) }
+        Self { params, loss, state: Mutex::new(State::new(claim)) }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -134,17 +128,18 @@ impl Lease {
     /// Returns the end of the validity, even if the lock was lost early; `None` once released.
     pub(crate) fn end(&self) -> Option<Moment> {
         let state = self.state();
-        if state.is_released() { None } else { Some(state.valid_until) }
+        if state.lease().is_released() { None } else { Some(state.lease().valid_until()) }
     }
 
     /// Returns when the watchdog must next process the lease; `None` once released.
     pub(crate) fn due(&self) -> Option<Moment> {
         let state = self.state();
-        let end = state.valid_until;
-        match state.phase() {
-            LeasePhase::Held => {}
-            LeasePhase::Lost | LeasePhase::Detaching => return Some(end),
-            LeasePhase::Released { .. } => return None,
+        let end = state.lease().valid_until();
+        if state.lease().is_released() {
+            return None;
+        }
+        if !state.lease().is_held() {
+            return Some(end);
         }
 
         // Even without renewal, the watchdog must settle the lease and detect its expiry.
@@ -152,7 +147,7 @@ impl Lease {
         let latest = if state.is_settled { end } else { end.min(now.plus(SETTLED_AFTER)) };
 
         match self.params.renew_every {
-            Some(renew_every) if end < state.hold_until => {
+            Some(renew_every) if end < state.lease().hold_until() => {
                 let due = self.next_renewal(renew_every, now, end);
                 Some(due.min(latest))
             }
@@ -200,33 +195,33 @@ impl Lease {
     pub(crate) fn renew(&self, reply_to: impl Fn(usize) -> ReplyTo) -> Option<Moment> {
         let mut state = self.state();
         let started = state.now_if_valid()?;
-        let until = state.valid_until;
         for index in 0..state.claim.quorum().drivers.len() {
-            state.claim.renew(&self.params, until, reply_to(index));
+            state.claim.renew(&self.params, started, reply_to(index));
         }
         Some(started)
     }
 
-    /// Records a node's reply to a renewal that was sent at `started`.
-    pub(crate) fn renewal_answered(&self, index: usize, outcome: &Outcome, started: Moment) {
-        if let Err(failure) = outcome {
+    /// Records a node's reply to a renewal.
+    pub(crate) fn renewal_answered(&self, reply: &Reply) {
+        if let Err(failure) = reply.outcome() {
             self.loss.note_failure(failure);
         }
-        self.state().note_renewal(index, &outcome.clone().into(), started, *self.params);
+        let mut state = self.state();
+        state.record_renewal(reply);
+        state.note_renewal(reply.node(), &reply.outcome().clone().into());
     }
 
     /// Restores the key on a node, unless the lease has ended. The node's vote counts again from
     /// the next renewal.
     pub(crate) fn repair(&self, reply_to: ReplyTo) {
         let mut state = self.state();
-        if state.is_valid() {
+        if let Some(now) = state.now_if_valid() {
             tracing::debug!(
                 lock = state.claim.key().as_str(),
-                node = %state.claim.quorum().node_name(reply_to.index),
+                node = %state.claim.quorum().node_name(reply_to.index()),
                 "repairing a missing key"
             );
-            let until = state.valid_until;
-            state.claim.renew(&self.params, until, reply_to);
+            state.claim.renew(&self.params, now, reply_to);
         }
     }
 
@@ -244,21 +239,25 @@ impl Lease {
     pub(crate) fn judge(&self, verdict: Ownership, started: Moment, params: LockParams) -> Renewed {
         let mut state = self.state();
         let now = state.claim.now();
-        if !state.is_held() {
+        if !state.lease().is_held() {
             return Renewed::Lost;
         }
 
-        let renewed = judge_renewal(verdict, started, now, state.valid_until, params);
+        // The validity follows the recorded votes, whatever the verdict claims.
+        if verdict == Ownership::Ours {
+            state.claim.lease_mut().extend(now);
+        }
+        let wanted = valid_until(started, params.ttl, params.drift).min(state.lease().hold_until());
+        let renewed = judge_renewal(verdict, wanted, now, state.lease().valid_until());
         match renewed {
-            Renewed::Until(until) => {
+            Renewed::Extended => {
                 if self.loss.is_at_risk() {
                     tracing::debug!(lock = state.claim.key().as_str(), "lock no longer at risk");
                 }
-                state.extend_validity(until);
                 self.loss.renewed();
             }
-            // Too few nodes have the key. The remaining keys stay until the validity ends (invariant 3).
-            Renewed::Lost if now < state.valid_until => {
+            // Too few nodes have the key. The remaining keys stay until the validity ends (invariant 1).
+            Renewed::Lost if now < state.lease().valid_until() => {
                 state.lose();
                 drop(state);
                 self.loss.notify(Reason::Gone);
@@ -283,7 +282,7 @@ impl Lease {
     pub(crate) fn expire(&self) -> bool {
         let state = self.state();
         if !state.has_expired() {
-            return !state.is_held();
+            return !state.lease().is_held();
         }
         self.lose_and_release(state, Reason::Expired);
         true
@@ -296,10 +295,8 @@ impl Lease {
     }
 
     fn lose_and_release(&self, mut state: MutexGuard<'_, State>, reason: Reason) {
-        if state.is_held() {
-            state.lose();
-        }
-        let is_lost = state.is_lost();
+        state.lose();
+        let is_lost = state.lease().is_lost();
         drop(state);
 
         if is_lost {
@@ -311,11 +308,11 @@ impl Lease {
     /// Releases the lock without waiting for replies.
     pub(crate) fn release_in_background(&self) {
         let mut state = self.state();
-        if state.is_released() {
+        if state.lease().is_released() {
             return;
         }
 
-        let expired_unnoticed = state.has_expired() && state.is_held();
+        let expired_unnoticed = state.has_expired() && state.lease().is_held();
         if expired_unnoticed {
             state.lose();
         }
@@ -334,7 +331,7 @@ impl Lease {
         self.release_in_background();
         let (was_lost, round) = {
             let mut state = self.state();
-            (state.is_lost(), state.take_release_round())
+            (state.lease().is_lost(), state.release_round.take())
         };
         // Only the first caller gets the replies to the release.
         let Some(mut round) = round else {
@@ -380,12 +377,12 @@ impl Lease {
             ownership::after_renewal(outcomes, |node| self.is_rejoining(node))
         };
         let verdict = round.decided(params.node_timeout, decide).await;
-        self.note_extension(&mut round, started, params);
+        self.note_extension(&mut round);
 
         let renewed = self.judge(verdict.unwrap_or(Ownership::Unknown), started, params);
         let nodes = self.reports_of(&mut round);
         match renewed {
-            Renewed::Until(_) => Ok(()),
+            Renewed::Extended => Ok(()),
             Renewed::Lost => Err(ExtendError::Lost { nodes: Some(nodes) }),
             Renewed::Inconclusive { remaining } => {
                 Err(ExtendError::Inconclusive { remaining, nodes })
@@ -397,14 +394,17 @@ impl Lease {
     fn start_extension(&self, params: &LockParams) -> Option<(Round, Moment)> {
         let mut state = self.state();
         let started = state.now_if_valid()?;
-        Some((state.claim.extend(params), started))
+        Some((state.claim.extend(params, started), started))
     }
 
-    /// Records the replies to an extension that was sent at `started`.
-    fn note_extension(&self, round: &mut Round, started: Moment, params: LockParams) {
+    /// Records the replies to an extension.
+    fn note_extension(&self, round: &mut Round) {
         let mut state = self.state();
         for (index, outcome) in round.outcomes().iter().enumerate() {
-            state.note_renewal(index, outcome, started, params);
+            state.note_renewal(index, outcome);
+        }
+        for reply in round.take_replies() {
+            state.record_renewal(&reply);
         }
     }
 
@@ -426,41 +426,27 @@ pub(crate) type SharedLease = Arc<Lease>;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        runtime::Clock,
-        types::{Defaults, LockOptions},
-    };
 
-    const MS: fn(u64) -> Duration = Duration::from_millis;
-
-    #[track_caller]
-    fn check(verdict: Ownership, judged_after_ms: u64, expected: &str) {
-        let params = Defaults::default().params(LockOptions::new().ttl(MS(1_000))).unwrap();
-        let started = Clock::System.now();
-        let until = started.plus(MS(500));
-        let renewed =
-            match judge_renewal(verdict, started, started.plus(MS(judged_after_ms)), until, params)
-            {
-                Renewed::Until(until) => format!("until {:?}", until.since(started)),
-                Renewed::Lost => "lost".to_owned(),
-                Renewed::Inconclusive { remaining } => format!("{remaining:?} left"),
-            };
-        assert_eq!(renewed, expected);
+    fn at(ms: u64) -> Moment {
+        Moment::ORIGIN.plus(Duration::from_millis(ms))
     }
 
     #[test]
-    fn validity_is_counted_from_before_the_round_that_renewed_it() {
-        check(Ownership::Ours, 0, "until 988ms");
-        check(Ownership::Ours, 499, "until 988ms");
-        check(Ownership::Unknown, 100, "400ms left");
-        check(Ownership::Gone, 100, "lost");
+    fn renewal_succeeds_only_if_it_extended_the_validity() {
+        let judge = |ownership, until| judge_renewal(ownership, at(988), at(100), at(until));
+        let inconclusive = Renewed::Inconclusive { remaining: Duration::from_millis(400) };
+        assert_eq!(judge(Ownership::Ours, 988), Renewed::Extended);
+        assert_eq!(judge(Ownership::Ours, 500), inconclusive);
+        assert_eq!(judge(Ownership::Unknown, 500), inconclusive);
+        assert_eq!(judge(Ownership::Gone, 500), Renewed::Lost);
     }
 
     #[test]
     fn renewal_reply_after_expiry_is_a_loss() {
-        for verdict in [Ownership::Ours, Ownership::Gone, Ownership::Unknown] {
-            check(verdict, 500, "lost");
-            check(verdict, 5_000, "lost");
+        for ownership in [Ownership::Ours, Ownership::Gone, Ownership::Unknown] {
+            for now in [500, 5_000] {
+                assert_eq!(judge_renewal(ownership, at(988), at(now), at(500)), Renewed::Lost);
+            }
         }
     }
 }

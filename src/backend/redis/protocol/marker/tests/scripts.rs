@@ -50,11 +50,11 @@ fn scripts_find_the_id_and_state_at_their_offsets() {
     let marker = Marker { id: ID.to_owned(), state: MarkState::Waiting, ..Marker::blank() };
     let keys = FleetKeys::with_prefix("q:");
     let length = marker.ballot(&keys).mark.len();
-    assert_eq!(marker.waiting_marker_id(&keys).mark.len(), length);
+    assert_eq!(marker.waiting_mark().len(), length);
 
     // `lua_constants` checks the values of these offsets.
     let state = format!("{}{}", Line::State.prefix(), MarkState::Waiting.word());
-    assert!(marker.to_string().starts_with(&marker.waiting_marker_id(&keys).mark));
+    assert!(marker.to_string().starts_with(&marker.waiting_mark()));
     let of_state = format!("STATE_START, WAITING_END) == '{state}'");
     let (of_states, rest): (Vec<_>, Vec<_>) =
         calls("sub").into_iter().partition(|(_, call)| call.starts_with(&of_state));

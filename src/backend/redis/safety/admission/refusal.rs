@@ -1,12 +1,11 @@
 //! The requirements that a server must meet to be used as a node.
 
-use super::{
-    Fleet, FleetView, Observation,
-    reset_record::{Membership, advice},
-};
+use super::{Fleet, FleetView, Observation};
 use crate::{
     backend::redis::protocol::{
-        FleetKeys, Inspection, Marker, Server, server_info::MIN_REDIS_VERSION,
+        FleetKeys, Inspection, Marker, Server,
+        marker::reset_record::{Membership, advice},
+        server_info::MIN_REDIS_VERSION,
     },
     types::{NodeName, blocking, quorum},
 };

@@ -14,7 +14,7 @@ const RETAINED: usize = 1024;
 
 /// A hash map, which is three times as fast as a B-tree here. Its order is random, so sort the owners
 /// before acting on them: the simulator must be deterministic, and older owners should go first.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct ByOwner<T>(HashMap<OwnerId, T>);
 
 impl<T> ByOwner<T> {

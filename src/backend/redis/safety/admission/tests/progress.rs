@@ -74,19 +74,13 @@ fn elapsed_quarantine_watches_the_other_nodes_for_a_longer_ttl() {
     assert_eq!((raised.state, raised.max_ttl_ms), (MarkState::Waiting, 30_000));
 }
 
-#[tokio::test(start_paused = true)]
-async fn new_marker_inherits_no_waited_record() {
-    let case = quarantined("constant", None);
-    let observed = case.view.reachable(0).unwrap().clone();
-    let random = crate::runtime::RandomSource::System;
-    let registry = registry::NodeRegistry::new(case.fleet, TTL_MS, Clock::Tokio, random);
-    registry.note(0, Inspection { waited: MS(9_000), ..observed.info }, registry.now());
+#[test]
+fn new_marker_inherits_no_waited_record() {
+    let mut case = quarantined("constant", None);
+    case.change(0, MS(0), |info| info.waited = MS(9_000));
+    let observed = case.view.reachable(0).unwrap();
+    let marker = observed.marker.clone().unwrap();
 
-    registry.note_marker(0, &Marker { id: "e".repeat(32), ..observed.marker.unwrap() });
-    tokio::time::sleep(MS(100)).await;
-    let stored = registry.progress(0);
-    assert!(
-        matches!(&stored, Some(Progress::Waited(text)) if text.ends_with(" 100")),
-        "{stored:?}"
-    );
+    assert_eq!(observed.info_with(&marker).waited, MS(9_000));
+    assert_eq!(observed.info_with(&Marker { id: "e".repeat(32), ..marker }).waited, MS(0));
 }

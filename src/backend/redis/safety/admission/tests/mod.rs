@@ -145,6 +145,12 @@ impl Case {
         self.fleet.verdict(index, &self.view, &self.at(after))
     }
 
+    /// Returns the longest TTL that may be requested from node 0.
+    fn longest_ms(&self) -> Option<u64> {
+        let (_, permission) = self.fleet.evaluate(0, &mut self.view.clone(), &self.at(MS(0)));
+        permission.map(|permission| permission.longest_ms)
+    }
+
     #[track_caller]
     fn written(&self, index: usize, after: Duration) -> Marker {
         let verdict = self.verdict(index, after);
@@ -179,7 +185,7 @@ impl Case {
 fn node_with_current_marker_votes() {
     let case = Case::voting(3);
     assert_eq!(case.verdict(0, MS(0)), Verdict::Vote);
-    assert_eq!(case.fleet.covers(0, &case.view), Some(TTL_MS));
+    assert_eq!(case.longest_ms(), Some(TTL_MS));
 }
 
 #[test]
@@ -205,14 +211,13 @@ fn possible_data_loss_quarantines_for_the_longest_ttl() {
     ];
     for (what, change) in changes {
         let mut case = Case::voting(3);
-        let covers = |case: &Case| case.fleet.covers(0, &case.view);
         case.change(0, MS(0), change);
-        assert_eq!(covers(&case), None, "{what}: extensions are not allowed yet");
+        assert_eq!(case.longest_ms(), None, "{what}: extensions are not allowed yet");
         assert_eq!(case.written(0, MS(0)).id, "f".repeat(32), "{what}: new marker ID");
         let waiting = case.write(0, MS(0));
         assert_eq!((waiting.state, waiting.max_ttl_ms), (MarkState::Waiting, TTL_MS), "{what}");
         assert_eq!(waiting.released_max_ttl_ms, Some(V1_MAX_TTL_MS));
-        assert_eq!(covers(&case), Some(TTL_MS), "{what}: held locks can be extended");
+        assert_eq!(case.longest_ms(), Some(TTL_MS), "{what}: held locks can be extended");
         case.waits(0, WAIT);
         let inspect = Verdict::InspectOthers { after: case.start.plus(WAIT) };
         assert_eq!(case.verdict(0, WAIT), inspect, "the floor needs the other counters");
@@ -406,4 +411,43 @@ fn duplicate_server_is_refused() {
     // An unreachable server may have moved to the other address.
     case.view.nodes[0].as_mut().unwrap().is_reachable = false;
     assert_eq!(case.written(2, MS(0)).state, MarkState::Waiting);
+}
+
+#[test]
+fn only_a_voting_node_has_an_admitted_marker_id() {
+    let is_admitted = |change: fn(&mut Inspection)| {
+        let mut case = Case::voting(3);
+        case.change(0, MS(0), change);
+        let at = case.at(MS(0));
+        let (_, permission) = case.fleet.evaluate(0, &mut case.view, &at);
+        matches!(permission, Some(Permission { marker_id: Some(MarkerId::Admitted(_)), .. }))
+    };
+    assert!(is_admitted(|_| ()));
+    assert!(!is_admitted(|info| info.marker = None));
+    assert!(!is_admitted(|info| info.run_id = "restarted".to_owned()));
+    assert!(!is_admitted(|info| info.evicted = Some(1)));
+    assert!(!is_admitted(|info| info.is_master = false));
+}
+
+#[test]
+fn quarantine_starts_over_under_a_new_marker() {
+    let mut case = Case::voting(3);
+    case.change(0, MS(0), |info| info.marker = None);
+    case.write(0, MS(0));
+    case.waits(0, WAIT);
+
+    // The node restarts from a snapshot that has the waiting marker.
+    case.change(0, MS(5_000), |info| info.run_id = "restarted".to_owned());
+    let marker = case.written(0, MS(5_000));
+    case.mark(0, MS(5_000), &marker);
+    case.waits(0, MS(5_000) + WAIT);
+}
+
+#[test]
+fn client_that_knows_the_fleet_never_bootstraps() {
+    let mut case = Case::voting(3);
+    for index in 0..3 {
+        case.see(index, info(index), MS(0));
+    }
+    assert_eq!(case.written(0, MS(0)).max_ttl_ms, TTL_MS);
 }

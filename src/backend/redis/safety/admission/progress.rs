@@ -35,7 +35,7 @@ pub(crate) enum Progress {
 
 impl Observation {
     /// Returns the write that is due on this quarantined node, if any.
-    pub(super) fn progress(&self, now: Moment, drift: ClockDrift) -> Option<Progress> {
+    pub(crate) fn progress(&self, now: Moment, drift: ClockDrift) -> Option<Progress> {
         let marker = self.marker.as_ref()?;
         let Some(reading_ms) = self.info.process_time_ms() else {
             return self.waited_record(marker, now);

@@ -20,7 +20,7 @@ const PROTECTED: u64 = u64::MAX;
 const UNMIRRORED_FOR: Duration = Duration::from_secs(5);
 
 impl Marker {
-    pub(super) fn is_protected(&self) -> bool {
+    pub(crate) fn is_protected(&self) -> bool {
         self.evicted == Some(PROTECTED) && self.mirror_id().is_some()
     }
 
@@ -58,7 +58,7 @@ impl Observation {
     }
 
     /// Whether the node may have evicted keys since it was last admitted.
-    pub(super) fn has_evicted(&self) -> bool {
+    pub(crate) fn has_evicted(&self) -> bool {
         self.info.evicted.is_some_and(|count| count > 0 && Some(count) != self.evicted_before)
     }
 

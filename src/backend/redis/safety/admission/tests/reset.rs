@@ -1,9 +1,7 @@
 //! Nodes that a fleet reset has taken from the client's fleet.
 
-use super::{
-    super::reset_record::{RETIRED_FOR, SUSPENDED_WITH},
-    *,
-};
+use super::*;
+use crate::backend::redis::protocol::marker::reset_record::{RETIRED_FOR, SUSPENDED_WITH};
 
 fn after_reset(case: &Case, members: &str, reset: u64) -> Marker {
     let marker = Marker { members: members.to_owned(), ..case.marker(0) };

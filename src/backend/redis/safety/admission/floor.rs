@@ -2,7 +2,7 @@
 
 use super::{InspectedNode, UNOBSERVED_TOKENS, by_clock};
 use crate::{
-    backend::redis::protocol::{MarkState, fencing},
+    backend::redis::{protocol::MarkState, safety::fencing},
     runtime::Moment,
     types::FencingToken,
 };
@@ -16,7 +16,7 @@ impl InspectedNode<'_> {
     /// Returns a floor that covers every issued token. It follows the clock unless that is behind.
     ///
     /// If too few nodes were read, this relies on an accurate clock, and the margin is only an estimate.
-    pub(super) fn floor(self, until: Moment) -> u64 {
+    pub(crate) fn floor(self, until: Moment) -> u64 {
         let by_clock = self.floor_by_clock(until);
         let largest = self.view.largest();
 

@@ -32,7 +32,7 @@ pub(super) enum Newness {
 
 impl Fleet {
     /// Updates the fleet-wide state in `view` from the latest observations.
-    pub(crate) fn note(&self, view: &mut FleetView, now: Moment, unix_ms: u64) {
+    pub(super) fn note(&self, view: &mut FleetView, now: Moment, unix_ms: u64) {
         self.note_own_markers(view, now);
         self.note_ttls(view);
         self.note_removals(view);
@@ -125,7 +125,7 @@ impl Fleet {
     /// Returns the assumed TTL of the locks on a young server's predecessor, if any server is young.
     ///
     /// A long `max_ttl` is not covered, because it would make new servers unusable for that long.
-    pub(super) fn predecessor_ttl(&self, view: &FleetView) -> Option<Duration> {
+    pub(crate) fn predecessor_ttl(&self, view: &FleetView) -> Option<Duration> {
         let has_young_node = view.nodes.iter().flatten().any(|observed| observed.is_young);
         if self.is_new || !has_young_node {
             return None;

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::long_ttl::TtlHistory;
+use super::{Fleet, ttls::TtlHistory};
 use crate::{
     backend::redis::protocol::{Inspection, MarkState, Marker},
     runtime::Moment,
@@ -111,8 +111,21 @@ impl Observation {
         self.marker.as_ref().map(|marker| marker.id.as_str())
     }
 
+    /// Returns the inspection as it would read now that the client has written `marker`.
+    pub(crate) fn info_with(&self, marker: &Marker) -> Inspection {
+        // Elapsed quarantine time only applies to the same marker ID.
+        let is_same = self.marker_id() == Some(&marker.id);
+        let waited = if is_same { self.info.waited } else { Duration::ZERO };
+        Inspection {
+            marker: Some(marker.to_string()),
+            had_marker: true,
+            waited,
+            ..self.info.clone()
+        }
+    }
+
     /// Whether the node has changed in a way that must wake the drivers.
-    pub(super) fn differs_from(&self, before: &Self) -> bool {
+    fn differs_from(&self, before: &Self) -> bool {
         self.is_reachable != before.is_reachable || self.stable_info() != before.stable_info()
     }
 
@@ -148,7 +161,7 @@ impl Observation {
 }
 
 /// Returns the elapsed quarantine time that the node's own records show.
-pub(super) fn stored_progress(info: &Inspection, marker: Option<&Marker>) -> Duration {
+pub(crate) fn stored_progress(info: &Inspection, marker: Option<&Marker>) -> Duration {
     marker.map_or(Duration::ZERO, |marker| info.age_of(marker)).max(info.waited)
 }
 
@@ -186,14 +199,78 @@ pub(crate) struct FleetView {
     pub(crate) inspect_after: Option<Moment>,
 }
 
+/// The effect of an inspection on the view.
+pub(crate) struct Update {
+    /// The observation that the inspection replaced.
+    pub(crate) before: Option<Observation>,
+    /// Whether the drivers must recompute their verdicts.
+    pub(crate) may_change_verdicts: bool,
+}
+
+impl Fleet {
+    /// Records an inspection that ran from `requested_at` to `now`.
+    pub(crate) fn record(
+        &self,
+        view: &mut FleetView,
+        index: usize,
+        mut info: Inspection,
+        requested_at: Moment,
+        now: Moment,
+        unix_ms: u64,
+    ) -> Update {
+        let before = view.nodes.get_mut(index).and_then(Option::take);
+        if let Some(before) = &before {
+            // Without the ACL permission to read it, the marker would look lost. Keep the previous one.
+            if !info.may_read() {
+                info.marker.clone_from(&before.info.marker);
+            }
+        }
+        let observed = Observation::new(info, before.as_ref(), requested_at, now);
+
+        let may_change_verdicts = before.as_ref().is_none_or(|before| {
+            let was_awaited = view.needs_newer_than(before) && !view.needs_newer_than(&observed);
+            was_awaited || observed.differs_from(before)
+        });
+
+        if let Some(slot) = view.nodes.get_mut(index) {
+            *slot = Some(observed);
+        }
+        if let Some(unreachable) = view.unreachable.get_mut(index) {
+            *unreachable = false;
+        }
+        self.note(view, now, unix_ms);
+        Update { before, may_change_verdicts }
+    }
+}
+
 impl FleetView {
+    /// Creates the view of a client whose default TTL is `ttl_ms`, before any inspection.
+    pub(crate) fn new(nodes: usize, ttl_ms: u64) -> Self {
+        Self {
+            nodes: vec![None; nodes],
+            unreachable: vec![false; nodes],
+            requested_ms: ttl_ms,
+            ttls: TtlHistory::new(ttl_ms),
+            ..Self::default()
+        }
+    }
+
+    /// Marks a node as unreachable. Returns whether that is a change.
+    pub(crate) fn mark_unreachable(&mut self, index: usize) -> bool {
+        if let Some(Some(observed)) = self.nodes.get_mut(index) {
+            observed.is_reachable = false;
+        }
+        let Some(unreachable) = self.unreachable.get_mut(index) else { return false };
+        !std::mem::replace(unreachable, true)
+    }
+
     /// Returns the node's observation if the node is reachable.
-    pub(super) fn reachable(&self, index: usize) -> Option<&Observation> {
+    pub(crate) fn reachable(&self, index: usize) -> Option<&Observation> {
         self.nodes.get(index)?.as_ref().filter(|observed| observed.is_reachable)
     }
 
     /// Whether a pending verdict needs a later inspection than this one.
-    pub(super) fn needs_newer_than(&self, observed: &Observation) -> bool {
+    pub(crate) fn needs_newer_than(&self, observed: &Observation) -> bool {
         self.inspect_after.is_some_and(|after| observed.requested_at < after)
     }
 
@@ -204,7 +281,7 @@ impl FleetView {
     }
 
     /// Returns the largest token bound observed on any node.
-    pub(super) fn largest(&self) -> u64 {
+    pub(crate) fn largest(&self) -> u64 {
         self.nodes.iter().flatten().filter_map(Observation::largest).max().unwrap_or(0)
     }
 }

@@ -1,0 +1,571 @@
+//! Decides which nodes may vote, as a pure function of the client's observations.
+//!
+//! A master that restarts empty would grant a lock that is still held. Clients therefore quarantine
+//! a node that may have lost locks until those locks have expired.
+//!
+//! Each node stores a *marker*, which records whether it is waiting or admitted. The marker also has a
+//! *floor*, the lower bound of the node's fencing tokens. The configured nodes form the *fleet*, which
+//! the configuration can declare to be new (`is_new`) or already in use (`is_existing`).
+//!
+//! Invariants:
+//!
+//! 1. An admission covers one server process and one data set. The node grants locks only while
+//!    that admission's marker is present.
+//! 2. A node that may have lost data is quarantined for the longest TTL plus drift. Clients measure
+//!    this from when the first of them observed the waiting marker. Admission replaces that
+//!    marker, and fails if it is missing.
+//! 3. No client requests a longer TTL than the marker records.
+//! 4. All clients of a node are configured with the same set of nodes.
+//! 5. Once a client has observed that a reset took a node from its fleet, it refuses that node until
+//!    a reset returns it, even if the node loses its marker.
+//! 6. A client marks an empty node within 1 s. Only if nothing suggests that the fleet has been used, and
+//!    refused nodes prevent a quorum, does it keep waiting, so that a mistaken list leaves no marker.
+//!
+//! Any client can end a quarantine, because its [`progress`] is stored on the node. Releasing a lock
+//! does not require admission, and neither does extending one that the node granted.
+
+pub(crate) mod view;
+mod ttls;
+mod clearing;
+mod progress;
+pub(crate) mod refusal;
+mod bootstrap;
+mod eviction;
+mod floor;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+pub(crate) use self::{
+    progress::Progress,
+    refusal::Refusal,
+    view::{Bootstrapped, FleetView, Known, Observation},
+};
+
+use self::bootstrap::Newness;
+use super::gate::{MarkerId, Permission};
+use crate::{
+    backend::redis::protocol::{FleetKeys, Inspection, MarkState, Marker},
+    runtime::Moment,
+    types::{ClockDrift, NodeName, fencing_token::floor_at, millis},
+};
+
+/// How long the nodes of a new fleet are quarantined.
+const BOOTSTRAP_WAIT: Duration = Duration::from_secs(1);
+/// How long a client that inherits an elapsed wait watches for a longer TTL on the other nodes.
+const WATCHES_OTHERS_FOR: Duration = Duration::from_secs(1);
+/// How long a client must have known the fleet before it extends a quarantine. Until then, another
+/// client may still be bootstrapping the nodes one by one.
+const MAY_EXTEND_AFTER: Duration = Duration::from_millis(300);
+/// The default maximum TTL of protocol v1 clients.
+pub(crate) const V1_MAX_TTL_MS: u64 = 60_000;
+/// Smaller floors were written by protocol v1, which did not derive them from the clock.
+const MIN_FLOOR: u64 = 100_000_000_000_000;
+/// The longest delay of an admission after quarantine, while the other nodes are inspected.
+const READS_OTHERS_FOR: Duration = Duration::from_millis(200);
+/// The assumed upper bound on the tokens that a fleet issues between inspections.
+pub(crate) const UNOBSERVED_TOKENS: u64 = 1 << 24;
+
+/// A client's nodes and admission options.
+#[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the options are independent")]
+pub(crate) struct Fleet {
+    pub(crate) names: Vec<NodeName>,
+    /// The node names as formatted by [`members`].
+    pub(crate) members: String,
+    pub(crate) keys: FleetKeys,
+    /// The longest TTL of any client, if configured.
+    pub(crate) max_ttl: Option<Duration>,
+    pub(crate) drift: ClockDrift,
+    /// Whether to skip the quarantine if no node has been admitted.
+    pub(crate) is_new: bool,
+    /// Whether to assume that locks may be held even if all nodes are empty.
+    pub(crate) is_existing: bool,
+    /// Whether to trust that a durable node keeps every grant across a restart.
+    pub(crate) trusts_durability: bool,
+    /// Whether nodes keep voting after they have evicted keys.
+    pub(crate) allows_eviction: bool,
+    /// Whether quarantine is enforced. Only tests disable it.
+    pub(crate) makes_wait: bool,
+}
+
+/// The time and randomness that a verdict depends on.
+#[derive(Clone, Debug)]
+pub(crate) struct At {
+    pub(crate) now: Moment,
+    /// The client's wall clock.
+    pub(crate) unix_ms: u64,
+    /// The ID to use if the verdict creates a marker.
+    pub(crate) new_id: String,
+}
+
+/// The next admission step for a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// The node has not been inspected, or its verdict depends on nodes that are still connecting.
+    Unknown,
+    /// The server is loading its data.
+    Loading,
+    /// The node is unused, and gets no marker while refused nodes prevent a quorum.
+    AwaitQuorum,
+    /// The server is unusable until an operator intervenes.
+    Refused(Refusal),
+    /// The node is admitted.
+    Vote,
+    /// This marker must replace the observed one.
+    Write(Box<Marker>),
+    /// The node is quarantined.
+    Wait { until: Moment },
+    /// All nodes must be inspected again after this time.
+    InspectOthers { after: Moment },
+}
+
+/// Returns the sorted, comma-separated node names, as stored in a marker.
+pub(crate) fn members(names: &[NodeName]) -> String {
+    let mut names: Vec<&str> = names.iter().map(NodeName::as_str).collect();
+    names.sort_unstable();
+    names.join(",")
+}
+
+/// The inputs to the verdict on one node.
+#[derive(Clone, Copy)]
+pub(crate) struct InspectedNode<'a> {
+    pub(crate) fleet: &'a Fleet,
+    pub(crate) view: &'a FleetView,
+    pub(crate) at: &'a At,
+    pub(crate) index: usize,
+    pub(crate) observed: &'a Observation,
+}
+
+impl Fleet {
+    /// Returns the next admission step for the node at `index`.
+    pub(crate) fn verdict(&self, index: usize, view: &FleetView, at: &At) -> Verdict {
+        let Some(Some(observed)) = view.nodes.get(index) else { return Verdict::Unknown };
+        if observed.info.is_loading {
+            return Verdict::Loading;
+        }
+        match self.check(index, view, observed) {
+            Ok(()) => InspectedNode { fleet: self, view, at, index, observed }.verdict(),
+            Err(refusal) => Verdict::Refused(refusal),
+        }
+    }
+
+    /// Returns the node's verdict, and what its driver may send until the next one.
+    pub(crate) fn evaluate(
+        &self,
+        index: usize,
+        view: &mut FleetView,
+        at: &At,
+    ) -> (Verdict, Option<Permission>) {
+        self.note(view, at.now, at.unix_ms);
+        let verdict = self.verdict(index, view, at);
+        let permission = self.permission(index, view, &verdict);
+        (verdict, permission)
+    }
+
+    /// Returns `None` if the node is unreachable, or has no marker for its current process.
+    fn permission(&self, index: usize, view: &FleetView, verdict: &Verdict) -> Option<Permission> {
+        let observed = self.marked_process(index, view)?;
+        let marker = self.marker_of(observed)?;
+
+        let is_usable =
+            !matches!(verdict, Verdict::Unknown | Verdict::Loading | Verdict::Refused(_));
+        let may_reclaim =
+            is_usable && marker.state == MarkState::Waiting && !observed.may_have_regranted();
+        let marker_id = if *verdict == Verdict::Vote {
+            Some(MarkerId::admitted(marker, &self.keys))
+        } else if may_reclaim {
+            Some(MarkerId::waiting(marker, &self.keys))
+        } else {
+            None
+        };
+        Some(Permission { run_id: marker.run_id.clone(), longest_ms: marker.longest(), marker_id })
+    }
+
+    /// Returns the node's observation if it is reachable and has a marker for its current process.
+    fn marked_process<'a>(&self, index: usize, view: &'a FleetView) -> Option<&'a Observation> {
+        view.reachable(index).filter(|observed| self.is_of_process(index, observed))
+    }
+
+    /// Returns the node's marker if it belongs to this fleet. A single node matches under any name.
+    fn marker_of<'a>(&self, observed: &'a Observation) -> Option<&'a Marker> {
+        let marker = observed.marker.as_ref()?;
+        let are_both_single = self.is_single_node() && !marker.members.contains(',');
+        (marker.members == self.members || are_both_single).then_some(marker)
+    }
+
+    fn is_single_node(&self) -> bool {
+        self.names.len() == 1
+    }
+
+    pub(crate) fn markers<'a>(&'a self, view: &'a FleetView) -> impl Iterator<Item = &'a Marker> {
+        let current = view.nodes.iter().flatten().filter(|observed| !observed.is_outdated);
+        current.filter_map(|observed| self.marker_of(observed))
+    }
+
+    fn is_of_node(&self, index: usize, marker: &Marker) -> bool {
+        self.is_single_node() || self.names.get(index) == Some(&marker.node)
+    }
+
+    /// Whether the marker matches this fleet, node and server process, with no failover since.
+    pub(crate) fn is_of_process(&self, index: usize, observed: &Observation) -> bool {
+        self.marker_of(observed).is_some_and(|marker| {
+            let failover_epochs = marker.reign.as_ref().zip(observed.info.reign.as_ref());
+            marker.run_id == observed.info.run_id
+                && self.is_of_node(index, marker)
+                && failover_epochs.is_none_or(|(then, now)| then.continues_in(now))
+        })
+    }
+
+    /// Returns the longest TTL known to this client.
+    pub(crate) fn longest(&self, view: &FleetView) -> u64 {
+        let known = view.ttls.longest_recorded();
+        let explicit_ms = self.max_ttl.map_or(0, millis);
+        known.max(explicit_ms).max(view.requested_ms).max(millis(BOOTSTRAP_WAIT))
+    }
+
+    pub(crate) fn with_drift(&self, ttl: Duration) -> Duration {
+        ttl.saturating_add(self.drift.over(ttl))
+    }
+
+    /// Returns the fleet's maximum TTL for protocol v1 clients. Only an operator lowers it.
+    pub(crate) fn v1_max_ttl(&self, view: &FleetView) -> u64 {
+        let own = self.max_ttl.map_or(0, millis).max(view.requested_ms);
+        self.markers(view)
+            .map(|marker| marker.released_max_ttl_ms.unwrap_or(marker.max_ttl_ms))
+            .fold(own.max(V1_MAX_TTL_MS), u64::max)
+    }
+}
+
+fn write(marker: Marker) -> Verdict {
+    Verdict::Write(Box::new(marker))
+}
+
+impl InspectedNode<'_> {
+    /// Returns the next step for a server that meets the requirements of a node.
+    fn verdict(self) -> Verdict {
+        let Self { fleet, view, at, index, observed } = self;
+
+        // 1. Check for data loss: a missing marker, a marker from before a restart or failover, or
+        //    eviction.
+        let Some(marker) = fleet.marker_of(observed) else { return self.unmarked_verdict() };
+        if !fleet.is_of_process(index, observed) {
+            return self.stale_marker_verdict(marker);
+        }
+        if marker.state == MarkState::Waiting && fleet.may_be_v1_bootstrap(view, at.now) {
+            // A protocol v1 client may be in a *bootstrap*, which admits all nodes of a new fleet together.
+            // Any write to the marker would make that client abandon it.
+            return Verdict::InspectOthers { after: observed.since };
+        }
+        if let Some(verdict) = self.eviction_verdict(marker) {
+            return verdict;
+        }
+
+        // 2. Bring the marker up to date.
+        if let Some(updated) = self.updated_marker(marker) {
+            return write(updated);
+        }
+
+        // 3. Vote, or continue the wait. A waiting marker without a TTL belongs to a bootstrap.
+        match marker.state {
+            // Protocol v1 did not derive its floor from the clock.
+            MarkState::Admitted if marker.floor < MIN_FLOOR => {
+                write(Marker { id: at.new_id.clone(), floor: self.floor(at.now), ..marker.clone() })
+            }
+            MarkState::Admitted => Verdict::Vote,
+            // Only tests disable the quarantine.
+            MarkState::Waiting if !fleet.makes_wait => write(self.admitted(marker, at.now)),
+            MarkState::Waiting if marker.max_ttl_ms == 0 => self.bootstrap_verdict(marker),
+            MarkState::Waiting => self.quarantine_verdict(marker),
+        }
+    }
+
+    /// Returns `marker` with the first thing that it lacks: the failover epoch, or a TTL that this client
+    /// requests or holds. Returns `None` if it is up to date.
+    fn updated_marker(self, marker: &Marker) -> Option<Marker> {
+        let Self { view, observed, .. } = self;
+
+        if marker.reign.is_none() && observed.info.reign.is_some() {
+            return Some(Marker { reign: observed.info.reign.clone(), ..marker.clone() });
+        }
+        if marker.longest() < view.requested_ms {
+            return Some(with_longest(marker, view.requested_ms));
+        }
+        // An objection stops a pending `fleet admit` whose wait is too short for a lock that this client
+        // holds.
+        view.ttls.objection(marker)
+    }
+
+    /// Returns the verdict on a node without this fleet's marker.
+    fn unmarked_verdict(self) -> Verdict {
+        let Self { fleet, view, at, observed, .. } = self;
+
+        // If locks may be held, the marker must not wait: it keeps other clients from bootstrapping
+        // the fleet when the remaining nodes return empty.
+        let knows_fleet = view.had_own.contains(&true);
+        let may_be_used = knows_fleet || fleet.is_existing || observed.info.had_marker;
+        if may_be_used || fleet.has_usable_quorum(view) {
+            return self.begin_quarantine(None);
+        }
+
+        // The list may be mistaken, and its marker would make the node refuse the corrected one.
+        if fleet.is_quorum_refused(view) {
+            return if view.is_connecting() { Verdict::Unknown } else { Verdict::AwaitQuorum };
+        }
+
+        // Nodes that are down may have held locks, and may return empty.
+        if !view.is_connecting() {
+            return self.begin_quarantine(None);
+        }
+
+        // The other nodes get as long to reply as a bootstrap would give them.
+        if at.now < observed.since.plus(BOOTSTRAP_WAIT) {
+            return Verdict::Unknown;
+        }
+        self.abandon_bootstrap(&self.waiting_marker(None, 0))
+    }
+
+    /// Returns the verdict on a marker of another server process, node or failover epoch.
+    fn stale_marker_verdict(self, marker: &Marker) -> Verdict {
+        let Self { fleet, at, index, observed, .. } = self;
+        let has_kept_locks = marker.state == MarkState::Admitted
+            && fleet.trusts_durability
+            && observed.info.is_durable
+            && !self.may_have_evicted_before_restart(marker)
+            && fleet.is_of_node(index, marker);
+        if !has_kept_locks {
+            return self.begin_quarantine(Some(marker));
+        }
+
+        let admitted = self.admitted(marker, at.now).restarted();
+        write(Marker { id: at.new_id.clone(), ..admitted }.continuing(marker))
+    }
+
+    /// Returns the verdict that writes a waiting marker, with the TTL that the node must wait out. That TTL
+    /// is zero in a new fleet, which *bootstraps*: its nodes are admitted together after a wait of their own.
+    ///
+    /// `old` is the node's current marker, and must belong to this fleet.
+    fn begin_quarantine(self, old: Option<&Marker>) -> Verdict {
+        let Self { fleet, view, at, observed, .. } = self;
+
+        // 1. A client can declare the fleet new, which holds if the other nodes confirm it.
+        let is_confirmed_new = if fleet.is_new && old.is_none() {
+            match fleet.newness(view, observed.since, at.now) {
+                Newness::LooksNew => true,
+                Newness::MayBeUsed => false,
+                Newness::Undecided => return Verdict::InspectOthers { after: observed.since },
+            }
+        } else {
+            false
+        };
+
+        // 2. The fleet looks new if this server has never had a marker, and no admitted node is known.
+        let is_server_unused = old.is_none() && !observed.info.had_marker;
+        let fleet_looks_new = is_server_unused && view.known.is_none();
+
+        // That appearance is not trusted if the fleet is declared as existing, or if the server is a promoted
+        // replica, which may just not have received the marker.
+        let was_promoted = observed.info.reign.as_ref().is_some_and(|reign| reign.failover > 0);
+        let is_presumed_new = fleet_looks_new && !fleet.is_existing && !was_promoted;
+        let is_new_fleet = is_confirmed_new || is_presumed_new;
+
+        // 3. A new fleet has lost no locks. Any other must wait out the longest known TTL.
+        let recorded_ms = fleet.markers(view).map(Marker::quarantine_ms).max().unwrap_or(0);
+        let lost_ttl_ms = if is_new_fleet { 0 } else { recorded_ms.max(fleet.longest(view)) };
+        let waiting = self.waiting_marker(old, lost_ttl_ms);
+
+        // 4. An unused server may have replaced a *predecessor* whose locks are still held. A bootstrap
+        //    waits for those locks. If the server cannot bootstrap because the fleet is declared as existing,
+        //    or only because it was promoted, lengthen its quarantine to cover them.
+        let must_cover_predecessor =
+            if fleet.is_existing { is_server_unused } else { fleet_looks_new && was_promoted };
+        if must_cover_predecessor {
+            return write(fleet.covering_predecessor(waiting, view));
+        }
+        write(waiting)
+    }
+
+    /// Returns the marker that replaces `old` to wait out `lost_ttl_ms`, which is 0 for a bootstrap.
+    fn waiting_marker(self, old: Option<&Marker>, lost_ttl_ms: u64) -> Marker {
+        let Self { fleet, view, at, index, observed } = self;
+        let mut waiting = Marker {
+            id: at.new_id.clone(),
+            state: MarkState::Waiting,
+            run_id: observed.info.run_id.clone(),
+            max_ttl_ms: lost_ttl_ms,
+            floor: old.map_or(0, |old| old.floor),
+            longest_ttl_ms: Some(view.requested_ms),
+            released_max_ttl_ms: Some(fleet.v1_max_ttl(view)),
+            evicted: None,
+            reign: observed.info.reign.clone(),
+            ..old.map_or_else(Marker::blank, Marker::clone)
+        };
+
+        // A single node matches under any name, but protocol v1 clients compare the name and members.
+        let keeps_names = old.is_some() && fleet.is_single_node();
+        if !keeps_names {
+            waiting.node = fleet.names.get(index).cloned().unwrap_or_else(|| NodeName::new(""));
+            waiting.members.clone_from(&fleet.members);
+        }
+        self.with_eviction_lines(waiting, old)
+    }
+
+    /// Whether this client knows of a longer TTL, and has known the fleet long enough to act on it.
+    fn knows_longer_ttl(self, max_ttl_ms: u64) -> bool {
+        let known = self.view.known;
+        max_ttl_ms < self.fleet.longest(self.view)
+            && known.is_some_and(|known| self.at.now >= known.since.plus(MAY_EXTEND_AFTER))
+    }
+
+    /// Whether an admitted node shows that locks with any TTL may be held.
+    fn knows_fleet_is_used(self) -> bool {
+        self.knows_longer_ttl(0)
+    }
+
+    fn raised(self, marker: &Marker) -> Marker {
+        Marker { max_ttl_ms: self.fleet.longest(self.view), ..marker.clone() }
+    }
+
+    /// Converts a bootstrap marker into a quarantine, which keeps its date.
+    fn abandon_bootstrap(self, marker: &Marker) -> Verdict {
+        write(self.fleet.covering_predecessor(self.raised(marker), self.view))
+    }
+
+    /// Returns the verdict on a quarantined node that may have lost locks.
+    fn quarantine_verdict(self, marker: &Marker) -> Verdict {
+        if self.knows_longer_ttl(marker.max_ttl_ms) {
+            return write(self.raised(marker));
+        }
+
+        let lost_ttl =
+            Duration::from_millis(marker.max_ttl_ms).saturating_add(marker.unmirrored_for());
+        let mut until = self.observed.has_waited_at(self.fleet.with_drift(lost_ttl));
+
+        // A client can inherit an elapsed wait before it has applied the other nodes' TTLs.
+        if self.view.is_connecting() || marker.max_ttl_ms < self.view.ttls.longest_recorded() {
+            until = until.max(self.observed.since.plus(WATCHES_OTHERS_FOR));
+        }
+
+        if self.at.now < until {
+            Verdict::Wait { until }
+        } else if self.at.now < until.plus(READS_OTHERS_FOR) && !self.has_read_others(until) {
+            // The new floor must cover the tokens that were issued during the quarantine.
+            Verdict::InspectOthers { after: until }
+        } else {
+            write(self.admitted(marker, until))
+        }
+    }
+
+    /// Whether all other reachable nodes have been inspected at or after `since`.
+    fn has_read_others(self, since: Moment) -> bool {
+        let others = (0..self.fleet.names.len()).filter(|other| *other != self.index);
+        let mut reachable = others.filter_map(|other| self.view.reachable(other));
+        reachable.all(|observed| observed.requested_at >= since)
+    }
+
+    /// Returns the next step for a node in a *bootstrap*: the fleet looks new, so its nodes wait and are then
+    /// admitted together. If that fails, the bootstrap is abandoned for an ordinary quarantine.
+    fn bootstrap_verdict(self, marker: &Marker) -> Verdict {
+        let Self { fleet, view, at, observed, .. } = self;
+
+        // `Fleet::note` decides from the inspections whether the bootstrap has succeeded. If so,
+        // admit the node with the fleet's common token floor.
+        if view.bootstrapped.ids.contains(&marker.id) {
+            let floor = view.bootstrapped.floor;
+            return write(Marker { floor, ..self.admitted(marker, at.now) }.into_initial());
+        }
+
+        // A fleet that is configured as new succeeds as soon as all nodes show a waiting marker.
+        // Inspect them instead of waiting, unless one contradicts that configuration. After
+        // `BOOTSTRAP_WAIT`, the ordinary rules below apply.
+        let own_deadline = observed.has_waited_at(BOOTSTRAP_WAIT);
+        let may_skip_wait =
+            fleet.is_new && fleet.newness(view, observed.since, at.now) != Newness::MayBeUsed;
+        if may_skip_wait && at.now < own_deadline {
+            return Verdict::InspectOthers { after: observed.since };
+        }
+
+        if fleet.is_existing || self.knows_fleet_is_used() {
+            return self.abandon_bootstrap(marker);
+        }
+
+        self.await_bootstrap(marker, own_deadline)
+    }
+
+    /// Returns the verdict that waits for the other nodes to bootstrap, at least until `own_deadline`.
+    fn await_bootstrap(self, marker: &Marker, own_deadline: Moment) -> Verdict {
+        let Self { fleet, view, at, observed, .. } = self;
+
+        // `fleet_deadline` is set if all nodes are bootstrapping, and is the end of the last one's wait.
+        // Without it, the bootstrap is abandoned, but not before `may_abandon_at`: other nodes may still be
+        // connecting, or another client may be admitting them one by one.
+        let fleet_deadline = fleet.bootstrap_deadline(view);
+        let until = match fleet_deadline.or(self.may_abandon_at()) {
+            Some(deadline) => own_deadline.max(deadline),
+            None => own_deadline,
+        };
+
+        if at.now < until {
+            // Report the full `bootstrap_wait`, which exceeds `BOOTSTRAP_WAIT` if a server has just
+            // started. The node cannot vote earlier, even if the bootstrap is abandoned.
+            let until = until.max(observed.has_waited_at(fleet.bootstrap_wait(view)));
+            Verdict::Wait { until }
+        } else if fleet_deadline.is_some() {
+            // The bootstrap succeeds once all nodes have been inspected after the wait.
+            Verdict::InspectOthers { after: until }
+        } else {
+            self.abandon_bootstrap(marker)
+        }
+    }
+
+    /// Returns the earliest time to abandon a bootstrap that lacks some nodes, if there is a limit.
+    fn may_abandon_at(self) -> Option<Moment> {
+        if let Some(known) = self.view.known {
+            // Another client may be admitting the nodes one by one.
+            Some(known.since.plus(MAY_EXTEND_AFTER))
+        } else if self.view.is_connecting() {
+            // A client can inherit an elapsed wait before it has inspected the other nodes.
+            Some(self.observed.since.plus(WATCHES_OTHERS_FOR))
+        } else {
+            None
+        }
+    }
+
+    /// Returns the marker that admits the node after a quarantine that ended at `until`.
+    fn admitted(self, marker: &Marker, until: Moment) -> Marker {
+        let longest = marker.longest().max(self.view.requested_ms);
+        Marker {
+            state: MarkState::Admitted,
+            run_id: self.observed.info.run_id.clone(),
+            max_ttl_ms: self.fleet.v1_max_ttl(self.view).max(longest),
+            floor: self.floor(until),
+            longest_ttl_ms: Some(longest),
+            released_max_ttl_ms: None,
+            ..marker.clone().without_quarantine_lines()
+        }
+    }
+}
+
+/// Derives a floor from the median of the client's and the nodes' wall clocks, or from the earlier of
+/// two. It grows faster than any fleet issues tokens, so tokens keep increasing even after all nodes
+/// lose their data.
+pub(crate) fn by_clock<'a>(unix_ms: u64, nodes: impl IntoIterator<Item = &'a Inspection>) -> u64 {
+    let of_nodes = nodes.into_iter().filter_map(|info| info.unix_ms);
+    let mut clocks: Vec<u64> = of_nodes.chain([unix_ms]).collect();
+    clocks.sort_unstable();
+    let median = clocks.get(clocks.len().saturating_sub(1) / 2).unwrap_or(&unix_ms);
+    floor_at(*median)
+}
+
+/// Raises the marker's longest TTL. Protocol v1 markers store it in `max_ttl_ms`.
+fn with_longest(marker: &Marker, longest: u64) -> Marker {
+    let is_protocol_v1 = marker.longest_ttl_ms.is_none();
+    let max_ttl_ms = match marker.state {
+        MarkState::Admitted => marker.max_ttl_ms.max(longest),
+        MarkState::Waiting if is_protocol_v1 => longest,
+        MarkState::Waiting => marker.max_ttl_ms,
+    };
+    let longest_ttl_ms = (!is_protocol_v1).then_some(longest);
+    Marker { max_ttl_ms, longest_ttl_ms, ..marker.clone() }
+}

@@ -1,0 +1,177 @@
+//! Decodes the scripts' replies and notifications, and checks that each belongs to its request.
+
+use std::time::Duration;
+
+use crate::{
+    backend::redis::protocol::{
+        HandedOver, Operation,
+        script::{DONE, FAILED, MISSING, NOT_ADMITTED, OVERTAKEN, QUEUED, TAKEN, of_script},
+    },
+    types::{Answer, FencingToken, NodeFailure, Outcome, OwnerId, record::superseded},
+};
+
+/// Decodes a reply, and verifies that it belongs to this operation.
+///
+/// RESP has no request IDs, so replies are matched by order alone. A mismatched reply could count
+/// as another owner's vote, so the first mismatch closes the connection.
+pub(crate) fn decode(reply: Option<&str>, requested: &Operation) -> Outcome {
+    match requested {
+        Operation::Ping { nonce } => expect_reply(reply, &nonce.to_string()),
+        Operation::Exists { keys } => decode_exists(reply, keys.len()),
+        Operation::UpdateRecord { .. } if reply == Some("stale") => Err(superseded()),
+        Operation::Remember { .. }
+        | Operation::UpdateRecord { .. }
+        | Operation::CopyRecord { .. } => expect_reply(reply, "OK"),
+        Operation::Acquire { owner, .. }
+        | Operation::Raise { owner, .. }
+        | Operation::Refill { owner, .. }
+        | Operation::Extend { owner, .. }
+        | Operation::Detach { owner, .. }
+        | Operation::Resume { owner, .. }
+        | Operation::Undo { owner, .. }
+        | Operation::Release { owner, .. } => {
+            // The client's identity follows the owner ID.
+            decode_response(reply, requested, |to| to.starts_with(owner.text().as_str()))
+        }
+    }
+}
+
+fn expect_reply(reply: Option<&str>, expected: &str) -> Outcome {
+    if reply == Some(expected) { Ok(Answer::Done) } else { Err(mismatched_reply()) }
+}
+
+/// Decodes the reply of `exists.lua`. The first key becomes the lowest bit.
+fn decode_exists(reply: Option<&str>, key_count: usize) -> Outcome {
+    let digits = reply.and_then(|reply| reply.strip_prefix('?')).ok_or_else(mismatched_reply)?;
+    if digits.len() != key_count {
+        return Err(mismatched_reply());
+    }
+
+    let bits = digits.bytes().rev().fold(0, |bits, digit| bits << 1 | u64::from(digit == b'1'));
+    Ok(Answer::Present(bits))
+}
+
+/// Parses a hand-off notification published by `queue.lua`.
+pub(crate) fn handed_over(text: &str) -> Option<HandedOver> {
+    let mut words = text.split(' ');
+    let owner = OwnerId::parse(words.next()?)?;
+    let number = words.next()?.parse().ok()?;
+    // The wait is negative if the server's clock stepped back. Treat that as zero.
+    let waited: i64 = words.next()?.parse().ok()?;
+    let waited = Duration::from_micros(u64::try_from(waited).unwrap_or(0));
+    let issued = words.next()?.parse().ok()?;
+
+    if words.next().is_some() {
+        return None;
+    }
+    Some(HandedOver { owner, number, waited, token: token(issued) })
+}
+
+/// Decodes a script's response, and checks its recipient with `is_ours`.
+fn decode_response(
+    reply: Option<&str>,
+    requested: &Operation,
+    is_ours: impl Fn(&str) -> bool,
+) -> Outcome {
+    let response = reply.and_then(Response::read).filter(|response| is_ours(response.to));
+    let response = response.ok_or_else(mismatched_reply)?;
+
+    match response.code {
+        FAILED => Err(NodeFailure::Rejected { message: of_script(response.more).to_owned() }),
+        NOT_ADMITTED => Err(not_admitted()),
+        _ if !response.more.is_empty() => Err(mismatched_reply()),
+        _ => response.answer(requested).ok_or_else(mismatched_reply),
+    }
+}
+
+/// Decodes the reply to batch `number`. One mismatched line puts the whole batch in doubt.
+pub(crate) fn decode_batch(
+    reply: Option<&str>,
+    number: u64,
+    requested: &[Operation],
+) -> Result<Vec<Outcome>, NodeFailure> {
+    let mut lines = reply.ok_or_else(mismatched_reply)?.split('\n');
+    if lines.next() != Some(&*number.to_string()) {
+        return Err(mismatched_reply());
+    }
+
+    let outcomes: Vec<Outcome> = requested
+        .iter()
+        .map(|requested| decode_response(lines.next(), requested, str::is_empty))
+        .collect();
+    let is_complete = lines.next().is_none() && !outcomes.contains(&Err(mismatched_reply()));
+    if is_complete { Ok(outcomes) } else { Err(mismatched_reply()) }
+}
+
+/// Returns the outcome of a batch with one operation.
+pub(crate) fn only_outcome(outcomes: Result<Vec<Outcome>, NodeFailure>) -> Outcome {
+    outcomes?.pop().ok_or_else(mismatched_reply)?
+}
+
+pub(crate) fn mismatched_reply() -> NodeFailure {
+    NodeFailure::Disconnected { cause: "a reply did not match its request".to_owned() }
+}
+
+fn not_admitted() -> NodeFailure {
+    NodeFailure::NotAdmitted { why: "its marker is missing or has changed".to_owned() }
+}
+
+/// A script reply of the form `code number owner`, optionally followed by more text. Replies within
+/// a batch omit the owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Response<'a> {
+    pub(crate) code: u8,
+    number: i64,
+    /// The hexadecimal number that follows `number` after a slash, if any.
+    rival: Option<u64>,
+    /// The echoed ID that identifies the request.
+    pub(crate) to: &'a str,
+    pub(crate) more: &'a str,
+}
+
+impl<'a> Response<'a> {
+    /// Parses a reply. Returns `None` if it is malformed.
+    pub(crate) fn read(reply: &'a str) -> Option<Self> {
+        let (code, rest) = first_word(reply)?;
+        let (number, rest) = first_word(rest)?;
+        let (to, more) = first_word(rest).unwrap_or((rest, ""));
+
+        let code = code.parse().ok()?;
+        let (number, rival) =
+            if code == OVERTAKEN { number.split_once('/')? } else { (number, "") };
+        let rival = u64::from_str_radix(rival, 16).ok();
+        Some(Self { code, number: number.parse().ok()?, rival, to, more })
+    }
+
+    /// Interprets the reply. Returns `None` if it is invalid for the operation.
+    pub(crate) fn answer(self, requested: &Operation) -> Option<Answer> {
+        let number = u64::try_from(self.number).ok();
+        match self.code {
+            DONE if requested.is_fenced() => token(number?).map(Answer::Counted),
+            MISSING => Some(Answer::Missing),
+            // Only fenced operations return a token.
+            DONE if self.number == 0 => Some(Answer::Done),
+            DONE if matches!(requested, Operation::Release { .. }) => {
+                number.map(|_| Answer::PassedOn)
+            }
+            TAKEN => Some(Answer::Taken { remaining: number.map(Duration::from_millis) }),
+            QUEUED => Some(Answer::Queued { remaining: number.map(Duration::from_millis) }),
+            OVERTAKEN => Some(Answer::Overtaken {
+                remaining: number.map(Duration::from_millis),
+                rival: self.rival?,
+            }),
+            _ => None,
+        }
+    }
+}
+
+/// Converts `number` to a token if it is in the range that nodes can issue.
+pub(crate) fn token(number: u64) -> Option<FencingToken> {
+    (1..=FencingToken::MAX.get()).contains(&number).then(|| FencingToken::new(number))
+}
+
+/// Splits at the first space. `split_once` takes three times as long on words this short.
+fn first_word(text: &str) -> Option<(&str, &str)> {
+    let blank = text.bytes().position(|byte| byte == b' ')?;
+    Some((text.get(..blank)?, text.get(blank.checked_add(1)?..)?))
+}

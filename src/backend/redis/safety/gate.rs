@@ -1,0 +1,246 @@
+//! Decides which requests a driver may send to its node, and which marker ID accompanies them.
+//!
+//! A node executes a vote only if the request names its current marker. That check does not depend on
+//! the marker's state, so the two kinds of marker ID must not be confused:
+//!
+//! - An [`AdmittedId`] allows any vote, and lets a release hand the lock off.
+//! - A [`WaitingId`] only accompanies an extension, and the refill that *reclaims* its vote.
+//!
+//! A node has at most one unexpired vote per lock, and grants nothing under a waiting marker. If the
+//! holder's vote outlasts the writing of that marker, restoring the key therefore continues the
+//! vote, however late the request runs. An owner reclaims only until the node has confirmed its key
+//! in that quarantine, so that a later deletion stands.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use super::{
+    request::{HeldVote, Request},
+    waiters::Waiters,
+};
+use crate::{
+    backend::redis::protocol::{AdmissionEpoch, FleetKeys, Marker, Operation},
+    runtime::Moment,
+    types::{Key, OwnerId},
+};
+
+/// The ID of a marker under which the node may vote.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct AdmittedId(Arc<AdmissionEpoch>);
+
+/// The ID of a quarantine's marker, under which holders may reclaim their votes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct WaitingId(Arc<AdmissionEpoch>);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum MarkerId {
+    Admitted(AdmittedId),
+    Waiting(WaitingId),
+}
+
+impl AdmittedId {
+    /// Returns the form in which a batch presents the ID.
+    pub(crate) fn epoch(&self) -> &AdmissionEpoch {
+        &self.0
+    }
+}
+
+impl MarkerId {
+    pub(super) fn admitted(marker: &Marker, keys: &FleetKeys) -> Self {
+        Self::Admitted(AdmittedId(Arc::new(marker.ballot(keys))))
+    }
+
+    pub(super) fn waiting(marker: &Marker, keys: &FleetKeys) -> Self {
+        let epoch = AdmissionEpoch { keys: keys.clone(), mark: marker.waiting_mark() };
+        Self::Waiting(WaitingId(Arc::new(epoch)))
+    }
+}
+
+/// What a node's marker allows. Only [`admission`](super::admission) creates one.
+#[derive(Debug)]
+pub(crate) struct Permission {
+    /// The server process that has the marker.
+    pub(super) run_id: String,
+    /// The longest TTL that a quarantine would wait out.
+    pub(super) longest_ms: u64,
+    /// `None` if the node may only extend the keys that it has.
+    pub(super) marker_id: Option<MarkerId>,
+}
+
+/// An operation that may be sent. Drivers send nothing else on a lock.
+#[derive(Debug)]
+pub(crate) struct Cleared {
+    pub(super) operation: Operation,
+    /// Set for a vote, and for an extension if the marker is known.
+    pub(super) marker_id: Option<MarkerId>,
+}
+
+impl Cleared {
+    /// Returns a release, which needs no permission. Unless `keep_ms` is 0, it restores a detached lock.
+    pub(crate) fn release(key: Key, owner: OwnerId, keep_ms: u64) -> Self {
+        let operation = if keep_ms > 0 {
+            Operation::Undo { key, owner, keep_ms }
+        } else {
+            Operation::Release { key, owner }
+        };
+        Self { operation, marker_id: None }
+    }
+
+    pub(crate) fn ping(nonce: u64) -> Self {
+        Self { operation: Operation::Ping { nonce }, marker_id: None }
+    }
+
+    pub(crate) fn operation(&self) -> &Operation {
+        &self.operation
+    }
+
+    pub(crate) fn into_operation(self) -> Operation {
+        self.operation
+    }
+
+    pub(crate) fn marker_id(&self) -> Option<&MarkerId> {
+        self.marker_id.as_ref()
+    }
+
+    /// Returns the marker ID to send: the operation's own, or else the node's current one.
+    pub(crate) fn epoch<'a>(
+        &'a self,
+        current: Option<&'a AdmittedId>,
+    ) -> Option<&'a AdmissionEpoch> {
+        match &self.marker_id {
+            Some(MarkerId::Admitted(AdmittedId(own)) | MarkerId::Waiting(WaitingId(own))) => {
+                Some(own)
+            }
+            None => current.map(AdmittedId::epoch),
+        }
+    }
+
+    /// Whether the operation can join a batch that is sent with the marker ID `current`.
+    pub(crate) fn may_join(&self, current: &AdmittedId) -> bool {
+        match &self.marker_id {
+            Some(MarkerId::Admitted(own)) => own == current,
+            Some(MarkerId::Waiting(_)) => false,
+            None => self.operation.owner().is_some(),
+        }
+    }
+}
+
+/// One node's current permission.
+#[derive(Debug, Default)]
+pub(crate) struct Gate {
+    permission: Option<Permission>,
+    /// The latest quarantine, even if it is no longer current.
+    quarantine: Option<WaitingId>,
+    /// Owners whose key the node has confirmed in that quarantine. If it is missing now, it was
+    /// deleted. The set outlasts a reconnection.
+    confirmed: BTreeSet<OwnerId>,
+}
+
+impl Gate {
+    /// Replaces the permission with that of a new verdict.
+    pub(crate) fn update(&mut self, permission: Option<Permission>) {
+        let marker_id = permission.as_ref().and_then(|permission| permission.marker_id.as_ref());
+        if let Some(MarkerId::Waiting(waiting)) = marker_id {
+            if self.quarantine.as_ref() != Some(waiting) {
+                self.quarantine = Some(waiting.clone());
+                self.confirmed.clear();
+            }
+        }
+        self.permission = permission;
+    }
+
+    /// Stops all requests that set a TTL, until the next verdict.
+    pub(crate) fn close(&mut self) {
+        self.permission = None;
+    }
+
+    /// Stops votes and reclaims, until the next verdict.
+    pub(crate) fn revoke_marker_id(&mut self) {
+        if let Some(permission) = &mut self.permission {
+            permission.marker_id = None;
+        }
+    }
+
+    /// Returns the marker ID that votes and extensions name.
+    pub(crate) fn marker_id(&self) -> Option<&MarkerId> {
+        self.permission.as_ref()?.marker_id.as_ref()
+    }
+
+    pub(crate) fn is_admitted(&self) -> bool {
+        matches!(self.marker_id(), Some(MarkerId::Admitted(_)))
+    }
+
+    /// Returns the marker ID for releases and batches on a connection to the process `run_id`.
+    pub(crate) fn admitted_id(&self, run_id: &str) -> Option<&AdmittedId> {
+        let Some(MarkerId::Admitted(admitted)) = self.marker_id() else { return None };
+        self.applies_to(run_id).then_some(admitted)
+    }
+
+    /// A restarted server can have an admitted marker from a snapshot, without the later locks.
+    fn applies_to(&self, run_id: &str) -> bool {
+        self.permission.as_ref().is_none_or(|permission| permission.run_id == run_id)
+    }
+
+    /// Returns the longest TTL in milliseconds that may be requested, or `None` if none may.
+    pub(crate) fn longest_ms(&self) -> Option<u64> {
+        self.permission.as_ref().map(|permission| permission.longest_ms)
+    }
+
+    /// Whether the marker covers the operation's TTL and, if it is a vote, admits the node.
+    pub(crate) fn allows(&self, operation: &Operation) -> bool {
+        let is_covered = operation.ttl_ms().is_none_or(|ttl_ms| self.longest_ms() >= Some(ttl_ms));
+        is_covered && (!operation.is_grant() || self.is_admitted())
+    }
+
+    /// Clears a request for a connection to the process `run_id`, and records it if it is a waiter's.
+    pub(crate) fn clear<T: Clone>(
+        &self,
+        request: Request,
+        run_id: &str,
+        waiters: &mut Waiters<T>,
+        reply_to: &T,
+    ) -> Option<Cleared> {
+        let Request { operation, stamp, vote } = request;
+        if !self.applies_to(run_id) || !self.allows(&operation) || waiters.is_in_doubt(&operation) {
+            return None;
+        }
+
+        if let Some((owner, number)) = operation.waiter() {
+            waiters.enter(owner, number, stamp, reply_to.clone());
+        }
+        let names_marker = operation.is_grant() || vote.is_some();
+        let marker_id = if names_marker { self.marker_id().cloned() } else { None };
+        Some(Cleared { operation, marker_id })
+    }
+
+    /// Returns the refill that restores `vote`, after `extension` found no key under `sent_with`.
+    pub(crate) fn reclaim(
+        &self,
+        extension: &Operation,
+        sent_with: &MarkerId,
+        vote: HeldVote,
+        now: Moment,
+    ) -> Option<Cleared> {
+        let Operation::Extend { key, owner, ttl_ms } = extension.clone() else { return None };
+        let is_same_quarantine =
+            matches!(sent_with, MarkerId::Waiting(_)) && self.marker_id() == Some(sent_with);
+        if !is_same_quarantine || now >= vote.until || self.confirmed.contains(&owner) {
+            return None;
+        }
+
+        let HeldVote { idle_ms, token, .. } = vote;
+        let operation = Operation::Refill { key, owner, ttl_ms, idle_ms, token };
+        Some(Cleared { operation, marker_id: Some(sent_with.clone()) })
+    }
+
+    /// Records that the node has the owner's key.
+    pub(crate) fn confirm(&mut self, owner: OwnerId) {
+        if let Some(MarkerId::Waiting(_)) = self.marker_id() {
+            self.confirmed.insert(owner);
+        }
+    }
+
+    /// Discards the state of an owner that has been released.
+    pub(crate) fn released(&mut self, owner: OwnerId) {
+        self.confirmed.remove(&owner);
+    }
+}

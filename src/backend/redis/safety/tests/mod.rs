@@ -1,0 +1,74 @@
+//! States the invariants of `docs/audit.md`, and builds the core's types for the drivers' tests.
+
+mod decode;
+mod fencing;
+mod gate;
+mod lease;
+#[path = "../../../../../tests/models/queue/mod.rs"]
+mod queue_model;
+mod tally;
+mod waiters;
+
+use std::time::Duration;
+
+use super::*;
+use crate::{
+    backend::redis::protocol::{FleetKeys, Marker, Operation},
+    runtime::Moment,
+    types::{Answer, ClockDrift, Defaults, FencingToken, Key, LockOptions, LockParams, OwnerId},
+};
+
+const RUN_ID: &str = "process";
+const OWNER: OwnerId = OwnerId::of_bits(1);
+
+fn at(seconds: u64) -> Moment {
+    Moment::ORIGIN.plus(Duration::from_secs(seconds))
+}
+
+/// Returns parameters under which each vote counts for exactly `ttl_s` seconds.
+fn params(ttl_s: u64) -> LockParams {
+    let options = LockOptions::new().ttl(Duration::from_secs(ttl_s));
+    let drift = ClockDrift::new(0, Duration::ZERO);
+    LockParams { drift, ..Defaults::default().params(options).unwrap() }
+}
+
+fn unfenced(nodes: usize) -> LeaseState {
+    LeaseState::new(Key::new("k"), OWNER, nodes, false)
+}
+
+fn marker(id: &str) -> Marker {
+    Marker { id: id.to_owned(), ..Marker::blank() }
+}
+
+fn admitted(id: &str) -> MarkerId {
+    MarkerId::admitted(&marker(id), &FleetKeys::with_prefix(""))
+}
+
+/// Returns a permission for TTLs of up to 10 s.
+fn permission(marker_id: Option<MarkerId>) -> Permission {
+    Permission { run_id: RUN_ID.to_owned(), longest_ms: 10_000, marker_id }
+}
+
+fn gate(marker_id: Option<MarkerId>) -> Gate {
+    let mut gate = Gate::default();
+    gate.update(Some(permission(marker_id)));
+    gate
+}
+
+impl AdmittedId {
+    pub(crate) fn named(id: &str) -> Self {
+        gate(Some(admitted(id))).admitted_id(RUN_ID).unwrap().clone()
+    }
+}
+
+impl Cleared {
+    pub(crate) fn unchecked(operation: Operation, marker_id: Option<MarkerId>) -> Self {
+        Self { operation, marker_id }
+    }
+}
+
+impl HeldVote {
+    pub(crate) fn unfenced(until: Moment) -> Self {
+        Self { until, idle_ms: 0, token: FencingToken::new(0) }
+    }
+}

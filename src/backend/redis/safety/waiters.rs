@@ -1,0 +1,118 @@
+//! The owners that are queued on one node: when a hand-off counts, and when a request is in doubt.
+//!
+//! From its second request on, a waiter *offers* any vote that it has to the waiters ahead of it. If
+//! the connection is lost before the reply, the node could still execute that request after the
+//! owner has obtained a new vote, and give that vote away. The owner is then *in doubt*, and gets no
+//! vote from the node unless the old connection is known to be dead.
+
+use std::collections::BTreeSet;
+
+use super::request::{Reply, Stamp};
+use crate::{
+    backend::redis::{
+        by_owner::ByOwner,
+        protocol::{HandedOver, Operation},
+    },
+    runtime::Moment,
+    types::{Answer, ClockDrift, NodeFailure, Outcome, OwnerId},
+};
+
+/// A waiter's latest request on the current connection.
+#[derive(Clone, Debug)]
+struct Waiting<T> {
+    number: u32,
+    stamp: Stamp,
+    /// The request could offer a vote, and is not known to have been executed.
+    may_still_offer: bool,
+    /// The node has confirmed the queue entry.
+    is_queued: bool,
+    reply_to: T,
+}
+
+/// `T` is the destination of a waiter's replies.
+#[derive(Clone, Debug)]
+pub(crate) struct Waiters<T> {
+    waiting: ByOwner<Waiting<T>>,
+    in_doubt: BTreeSet<OwnerId>,
+}
+
+impl<T> Waiters<T> {
+    pub(crate) fn new() -> Self {
+        Self { waiting: ByOwner::default(), in_doubt: BTreeSet::new() }
+    }
+
+    /// Records a request that is about to be sent. It replaces the owner's previous one.
+    pub(super) fn enter(&mut self, owner: OwnerId, number: u32, stamp: Stamp, reply_to: T) {
+        let waiting =
+            Waiting { number, stamp, may_still_offer: number > 1, is_queued: false, reply_to };
+        self.waiting.insert(owner, waiting);
+    }
+
+    /// Records the outcome of a request, unless the owner has sent a later one.
+    pub(crate) fn replied(&mut self, owner: OwnerId, number: u32, outcome: &Outcome) {
+        let latest = self.waiting.get_mut(&owner);
+        let Some(latest) = latest.filter(|latest| latest.number == number) else { return };
+        latest.is_queued = matches!(outcome, Ok(Answer::Queued { .. }));
+        match outcome {
+            Ok(Answer::Queued { .. } | Answer::Taken { .. }) => latest.may_still_offer = false,
+            Err(NodeFailure::Timeout { .. } | NodeFailure::Disconnected { .. }) => {}
+            _ => drop(self.waiting.remove(owner)),
+        }
+    }
+
+    /// Matches a hand-off to its owner's latest request. Returns `None` if it is stale.
+    ///
+    /// The vote starts at the request time plus the wait that the node reports, minus drift, and no
+    /// later than `now`.
+    pub(crate) fn handed_over(
+        &mut self,
+        lock: HandedOver,
+        now: Moment,
+        drift: ClockDrift,
+    ) -> Option<(T, Reply)> {
+        let HandedOver { owner, number, waited, token } = lock;
+        if self.waiting.get(&owner)?.number != number {
+            return None;
+        }
+
+        let Waiting { stamp, reply_to, .. } = self.waiting.remove(owner)?;
+        let later = waited.saturating_sub(drift.over(waited));
+        let outcome = Ok(token.map_or(Answer::Done, Answer::Counted));
+        Some((reply_to, Reply { stamp, outcome, later: later.min(now.since(stamp.sent)) }))
+    }
+
+    /// Removes and returns all waiters, because their connection can deliver no more hand-offs.
+    pub(crate) fn connection_lost(&mut self) -> Vec<T> {
+        let mut removed = Vec::new();
+        for (owner, waiting) in self.waiting.take_sorted() {
+            if waiting.may_still_offer {
+                self.in_doubt.insert(owner);
+            }
+            removed.push(waiting.reply_to);
+        }
+        removed
+    }
+
+    /// Records that the node can execute no request of a lost connection.
+    pub(crate) fn lost_connections_ended(&mut self) {
+        self.in_doubt.clear();
+    }
+
+    /// Whether the operation requests a vote that an earlier request could give away.
+    pub(crate) fn is_in_doubt(&self, operation: &Operation) -> bool {
+        operation.is_grant()
+            && operation.owner().is_some_and(|owner| self.in_doubt.contains(&owner))
+    }
+
+    /// Discards the state of an owner that has been released, and so counts no more votes.
+    pub(crate) fn released(&mut self, owner: OwnerId) {
+        self.waiting.remove(owner);
+        self.in_doubt.remove(&owner);
+    }
+
+    /// Returns the destination of an owner whose queue entry the node has confirmed.
+    pub(crate) fn queued(&self, owner: OwnerId) -> Option<&T> {
+        let waiting = self.waiting.get(&owner)?;
+        waiting.is_queued.then_some(&waiting.reply_to)
+    }
+}

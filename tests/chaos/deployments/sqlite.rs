@@ -70,10 +70,17 @@ impl Sqlite {
     }
 
     /// Changes the file between two transactions. During one, SQLite would corrupt the new file.
-    async fn change_file(&self, stage: &Stage<'_>, effects: &[Effect], change: impl FnOnce()) {
+    ///
+    /// The result of `change` outlives the transaction, because closing the file would drop its lock.
+    async fn change_file<T>(
+        &self,
+        stage: &Stage<'_>,
+        effects: &[Effect],
+        change: impl FnOnce() -> T,
+    ) {
         let _fault = stage.begin(&[0], effects);
         let connection = self.run("BEGIN EXCLUSIVE").await;
-        change();
+        let _changed = change();
         connection.close().await.unwrap();
     }
 
@@ -105,7 +112,7 @@ impl Sqlite {
                 connection.close().await.unwrap();
             }
             "truncated file" => {
-                self.change_file(stage, &LOSS, || fs::write(self.path(), "").unwrap()).await;
+                self.change_file(stage, &LOSS, || fs::File::create(self.path()).unwrap()).await;
             }
             "deleted file" => {
                 self.change_file(stage, &LOSS, || fs::remove_file(self.path()).unwrap()).await;

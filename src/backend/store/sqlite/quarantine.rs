@@ -7,6 +7,8 @@
 //!
 //! SQLite validates its page cache by the file's count of commits. A connection therefore misses a
 //! truncation if the new database has reached exactly the old count when it next reads.
+//! `PRAGMA shrink_memory` would prevent that, but in the bundled SQLite it empties the cache of every
+//! connection in the process.
 
 use std::time::Duration;
 

@@ -6,12 +6,12 @@
 
 use std::{
     io, mem,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
 };
 
 use tracing::{
-    Level, Metadata, Subscriber,
-    subscriber::{DefaultGuard, set_default, set_global_default},
+    Dispatch, Level, Metadata, Subscriber,
+    subscriber::{DefaultGuard, NoSubscriber, set_default, set_global_default},
 };
 use tracing_subscriber::{
     filter::filter_fn,
@@ -60,6 +60,11 @@ impl Logs {
     }
 
     fn subscriber(&self) -> impl Subscriber + use<> {
+        // While only one subscriber exists, `tracing` asks the current thread's whether a call site is
+        // enabled, and caches the answer. A test on another thread could thus disable an event for good.
+        static SECOND_SUBSCRIBER: OnceLock<Dispatch> = OnceLock::new();
+        SECOND_SUBSCRIBER.get_or_init(|| Dispatch::new(NoSubscriber::new()));
+
         let logs = self.clone();
         let layer = fmt::layer()
             .without_time()

@@ -248,18 +248,16 @@ impl Renewal {
 
     /// Records one node's reply, here and in the lease.
     fn record_reply(&mut self, reply: &Reply) {
-        self.lease.renewal_answered(reply);
-
         let index = reply.node();
-        let outcome = reply.outcome().clone();
-        if outcome == Ok(Answer::Missing) {
+        let outcome = self.lease.renewal_answered(reply);
+        if outcome == NodeOutcome::Answered(Answer::Missing) {
             self.missing.push(index);
         }
-        if outcome != Ok(Answer::Done) && self.lease.is_rejoining(index) {
+        if !outcome.is_done() && self.lease.is_rejoining(index) {
             self.rejoining.push(index);
         }
         if let Some(slot) = self.outcomes.get_mut(index) {
-            *slot = outcome.into();
+            *slot = outcome;
         }
     }
 

@@ -88,6 +88,18 @@ impl Round {
         mem::take(&mut self.replies).into_iter().map(|delivery| delivery.reply)
     }
 
+    /// Consumes the replies so far, and replaces the outcome of each with the one that `judge` returns.
+    pub(super) fn revise(&mut self, judge: impl Fn(&Reply) -> NodeOutcome) -> &[NodeOutcome] {
+        let replies = self.inbox.take();
+        self.note(replies);
+        for reply in self.take_replies() {
+            if let Some(slot) = self.outcomes.get_mut(reply.node()) {
+                *slot = judge(&reply);
+            }
+        }
+        &self.outcomes
+    }
+
     fn note(&mut self, replies: Vec<Delivery>) {
         for Delivery { reply, .. } in &replies {
             if let Some(slot) = self.outcomes.get_mut(reply.node()) {

@@ -6,7 +6,7 @@ use super::Lease;
 use crate::{
     backend::redis::{
         protocol::Operation,
-        quorum::{Quorum, acquiring::ALL_NODES, ownership::after_renewal, round::Round},
+        quorum::{Quorum, acquiring::ALL_NODES, round::Round},
         safety::tally::{Ownership, Tally},
     },
     runtime::Moment,
@@ -159,9 +159,14 @@ impl Lease {
     /// Renews the key on every node that replies in time, so that the ticket can list them all.
     async fn gather_votes(&self) -> Option<Ownership> {
         let (mut round, _) = self.start_extension(&self.params)?;
-        round.decided(self.params.node_timeout, all_replied).await;
+        let node_timeout = self.params.node_timeout;
+
+        // Record a quorum's replies first, because their votes may expire while a slow node is awaited.
+        self.await_extension(&mut round, node_timeout).await;
+        round.decided(node_timeout, all_replied).await;
+        let verdict = self.await_extension(&mut round, node_timeout).await;
         self.note_extension(&mut round);
-        after_renewal(round.outcomes(), |node| self.is_rejoining(node))
+        Some(verdict)
     }
 }
 

@@ -72,7 +72,7 @@ fn judge_renewal(ownership: Ownership, wanted: Moment, now: Moment, until: Momen
         _ if now >= until => Renewed::Lost,
         Ownership::Gone => Renewed::Lost,
         Ownership::Ours if until >= wanted => Renewed::Extended,
-        // A node may have confirmed the renewal only after its vote expired.
+        // A node that confirmed the renewal may have lost its vote since.
         Ownership::Ours | Ownership::Unknown => {
             Renewed::Inconclusive { remaining: until.since(now) }
         }
@@ -201,14 +201,14 @@ impl Lease {
         Some(started)
     }
 
-    /// Records a node's reply to a renewal.
-    pub(crate) fn renewal_answered(&self, reply: &Reply) {
+    /// Records a node's reply to a renewal, and returns the outcome for the round.
+    pub(crate) fn renewal_answered(&self, reply: &Reply) -> NodeOutcome {
         if let Err(failure) = reply.outcome() {
             self.loss.note_failure(failure);
         }
         let mut state = self.state();
-        state.record_renewal(reply);
         state.note_renewal(reply.node(), &reply.outcome().clone().into());
+        state.record_renewal(reply)
     }
 
     /// Restores the key on a node, unless the lease has ended. The node's vote counts again from
@@ -373,13 +373,10 @@ impl Lease {
             return Err(ExtendError::Lost { nodes: None });
         };
 
-        let decide = |outcomes: &[NodeOutcome]| {
-            ownership::after_renewal(outcomes, |node| self.is_rejoining(node))
-        };
-        let verdict = round.decided(params.node_timeout, decide).await;
+        let verdict = self.await_extension(&mut round, params.node_timeout).await;
         self.note_extension(&mut round);
 
-        let renewed = self.judge(verdict.unwrap_or(Ownership::Unknown), started, params);
+        let renewed = self.judge(verdict, started, params);
         let nodes = self.reports_of(&mut round);
         match renewed {
             Renewed::Extended => Ok(()),
@@ -397,14 +394,27 @@ impl Lease {
         Some((state.claim.extend(params, started), started))
     }
 
-    /// Records the replies to an extension.
+    /// Records the replies to an extension until they decide its round.
+    async fn await_extension(&self, round: &mut Round, node_timeout: Duration) -> Ownership {
+        let decide = |outcomes: &[NodeOutcome]| {
+            ownership::after_renewal(outcomes, |node| self.is_rejoining(node))
+        };
+
+        loop {
+            round.decided(node_timeout, decide).await;
+            // Recording can turn a confirmation into a timeout, which reopens the round.
+            let outcomes = round.revise(|reply| self.state().record_renewal(reply));
+            if let Some(verdict) = decide(outcomes) {
+                return verdict;
+            }
+        }
+    }
+
+    /// Notes the final outcomes of an extension, for the log and the release.
     fn note_extension(&self, round: &mut Round) {
         let mut state = self.state();
         for (index, outcome) in round.outcomes().iter().enumerate() {
             state.note_renewal(index, outcome);
-        }
-        for reply in round.take_replies() {
-            state.record_renewal(&reply);
         }
     }
 

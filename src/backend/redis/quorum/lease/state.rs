@@ -6,7 +6,7 @@ use crate::{
         safety::{LeasePhase, LeaseState, Reply},
     },
     runtime::Moment,
-    types::NodeOutcome,
+    types::{NodeFailure, NodeOutcome},
 };
 
 #[derive(Debug)]
@@ -39,10 +39,20 @@ impl State {
         self.lease().is_valid(now).then_some(now)
     }
 
-    /// Lets a node's reply to a renewal change its vote.
-    pub(super) fn record_renewal(&mut self, reply: &Reply) {
+    /// Lets a node's reply to a renewal change its vote, and returns the outcome for the round.
+    ///
+    /// A confirmation that came after the vote expired counts as a timeout, so that the round of a
+    /// valid lease waits for another node.
+    pub(super) fn record_renewal(&mut self, reply: &Reply) -> NodeOutcome {
         let now = self.claim.now();
         self.claim.lease_mut().record_renewal(reply, now);
+
+        let outcome = NodeOutcome::from(reply.outcome().clone());
+        let is_late = outcome.is_done() && self.lease().votes().until(reply.node()) <= now;
+        if is_late && self.lease().is_valid(now) {
+            return NodeOutcome::Failed(NodeFailure::Timeout { after: now.since(reply.sent()) });
+        }
+        outcome
     }
 
     /// Logs the outcome of a renewal on a node, and records what it means for the release.

@@ -22,7 +22,8 @@ async fn extension_that_is_confirmed_after_expiry_does_not_revive_the_lock() {
     let (_locker, mut guard) = hold_unrenewed(&cluster, &client).await;
     at(&cluster, REQUESTED + VALIDITY - MS(10)).await;
     (0..3).for_each(|node| client.set_link(node, LinkFaults::latency(8, 8)));
-    assert!(guard.extend(TTL).await.unwrap_err().is_lost());
+    let error = guard.extend(TTL).await.unwrap_err();
+    assert!(error.is_lost() && !error.to_string().contains("no reply within"), "{error}");
     assert!(guard.is_lost() && has_token(&guard));
     pass(MS(20)).await;
     assert_eq!(holders(&cluster), [0; 0]);
@@ -42,6 +43,46 @@ async fn extension_that_is_polled_after_expiry_does_not_revive_the_lock() {
     pass(MS(20)).await;
     assert!(extending.await.unwrap_err().is_lost());
     assert!(guard.is_lost());
+}
+
+// An extension ignores the slowest node's reply, so that node's vote is the first to expire.
+#[tokio::test(start_paused = true)]
+async fn renewal_waits_for_another_node_if_a_vote_expires_before_its_confirmation() {
+    for is_manual in [true, false] {
+        let cluster = SimCluster::new(3);
+        let (client, _locker, mut guard) = hold(&cluster).await;
+        client.set_link(2, LinkFaults::latency(2, 2));
+        for requested in [1_000, 1_900, 2_060] {
+            at(&cluster, MS(requested)).await;
+            guard.extend(TTL).await.unwrap();
+        }
+
+        // The watchdog renews at 3,060 ms, and the vote of node 2 expires at 3,068 ms.
+        at(&cluster, MS(3_059)).await;
+        for (node, latency) in [6, 5, 5].into_iter().enumerate() {
+            client.set_link(node, LinkFaults::latency(latency, latency));
+        }
+        if is_manual {
+            guard.extend(TTL).await.unwrap();
+        } else {
+            assert!(timeout(MS(20), guard.at_risk()).await.is_err());
+        }
+        assert!(guard.remaining() > VALIDITY - MS(50), "manual: {is_manual}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn detach_counts_a_vote_that_would_expire_while_another_node_is_silent() {
+    let cluster = SimCluster::new(3);
+    let client = cluster.client();
+    let (_locker, mut guard) = hold_unrenewed(&cluster, &client).await;
+    client.set_link(2, LinkFaults::latency(2, 2));
+    at(&cluster, MS(1_000)).await;
+    guard.extend(TTL).await.unwrap();
+
+    at(&cluster, REQUESTED + VALIDITY - MS(10)).await;
+    client.set_link(0, LinkFaults::partitioned());
+    assert_eq!(guard.detach(TTL).await.unwrap().resource(), "r");
 }
 
 #[tokio::test(start_paused = true)]

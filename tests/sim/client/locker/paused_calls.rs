@@ -75,11 +75,17 @@ async fn other_paused_acquisitions_return_valid_guards() {
         locker.acquire_all(["a", "b"]).await.unwrap().guards().iter().for_each(assert_valid);
     })
     .await;
-    with_each_pause(async |locker| {
-        let Ok(ticket) = locker.acquire("r").await.unwrap().detach(HOUR).await else { return };
-        locker.resume(&ticket).await.iter().for_each(|guard| assert_valid(guard));
+}
+
+#[tokio::test(start_paused = true)]
+async fn paused_resumption_returns_a_valid_guard() {
+    let resumed = with_each_pause(async |locker| {
+        let ticket = locker.acquire("r").await.unwrap().detach(HOUR).await.ok()?;
+        locker.resume(&ticket).await.ok().map(|guard| assert_valid(&guard))
     })
     .await;
+    // A pause may fail either call.
+    assert!(resumed.iter().flatten().count() > 1, "{resumed:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,6 +4,7 @@
 #![allow(clippy::indexing_slicing, clippy::arithmetic_side_effects, reason = "offsets into a text")]
 
 use std::{
+    collections::HashSet,
     fs,
     ops::Range,
     path::{Path, PathBuf},
@@ -18,6 +19,8 @@ pub(crate) struct Source {
     pub(crate) is_lua: bool,
     tokens: Vec<Range<usize>>,
     normalized: String,
+    /// The distinct tokens, which rule out most patterns without a search.
+    words: HashSet<String>,
 }
 
 /// The text that a mutant replaces.
@@ -64,8 +67,11 @@ pub(crate) fn sources(root: &Path) -> Vec<Source> {
 pub(crate) fn locate<'a>(sources: &'a [Source], mutant: &Mutant) -> Result<Site<'a>, String> {
     let [rust, lua] =
         [false, true].map(|is_lua| normalize(&mutant.find, &tokenize(&mutant.find, is_lua)));
+    let longest_word =
+        rust.split(' ').filter(|word| lua.contains(word)).max_by_key(|word| word.len());
     let mut sites: Vec<Site<'a>> = sources
         .iter()
+        .filter(|source| longest_word.is_none_or(|word| source.words.contains(word)))
         .flat_map(|source| source.matches(if source.is_lua { &lua } else { &rust }))
         .collect();
     if let Some(name) = &mutant.function {
@@ -92,7 +98,9 @@ impl Source {
     pub(crate) fn new(path: &Path, text: String) -> Self {
         let is_lua = path.extension().is_some_and(|kind| kind == "lua");
         let tokens = tokenize(&text, is_lua);
-        Self { path: path.to_owned(), normalized: normalize(&text, &tokens), text, is_lua, tokens }
+        let normalized = normalize(&text, &tokens);
+        let words = normalized.split(' ').map(str::to_owned).collect();
+        Self { path: path.to_owned(), text, is_lua, tokens, normalized, words }
     }
 
     /// The paths, without extension, of the test modules that this file declares.

@@ -186,3 +186,41 @@ fn summary_counts_rivals_kills_and_the_recovery() {
     assert_eq!((summary.contended_grants, summary.kills), (1, 1));
     assert_eq!(summary.longest_recovery, 2_000_000);
 }
+
+#[test]
+fn second_holder_is_excused_if_its_rival_reclaims_the_lock() {
+    let renewed = |script: Script, ms: u64| {
+        script.at(ms, 1, Event::Renewed { hold: A, until: (ms + 9_900) * 1_000 })
+    };
+    let flush = |script: Script| script.fault((5_000, 5_000), &[0], &[Quarantine]);
+    let jump = |script: Script| script.fault((2_000, 2_000), &[0], &[ClockJump]);
+    let second = || script(1).grant(1_000, A).grant(3_000, B).end(7_000, B, true);
+
+    renewed(flush(jump(second())), 6_000).violates(&[]);
+    renewed(jump(second()), 6_000).violates(&[Rule::HolderSurvives]);
+    for outside_the_period in [4_000, 8_000] {
+        renewed(flush(jump(second())), outside_the_period).violates(&[Rule::HolderSurvives]);
+    }
+    renewed(flush(second()), 6_000).violates(&[Rule::Exclusion, Rule::HolderSurvives]);
+}
+
+#[test]
+fn node_that_missed_two_renewals_cannot_replace_a_stalled_one() {
+    // The last renewal is at 19 s, so the validity ends at 28.9 s.
+    let scene = |down, stalled, lost_ms| {
+        let crash = renewed_until(3, 19_000).fault(down, &[2], &[Stall, Quarantine]);
+        crash.fault(stalled, &[0], &[Stall]).end(lost_ms, A, true)
+    };
+    let (down, stalled) = ((15_000, 20_000), (22_000, 60_000));
+    scene(down, stalled, 28_900).violates(&[]);
+
+    let missed_one_renewal = scene((17_000, 20_000), stalled, 28_900);
+    let was_readmitted = scene((12_000, 16_500), stalled, 28_900);
+    let stalled_briefly = scene(down, (25_000, 60_000), 28_900);
+    let was_still_valid = scene(down, stalled, 27_500);
+    let was_up = renewed_until(3, 19_000).fault(down, &[2], &[Quarantine]);
+    let was_up = was_up.fault(stalled, &[0], &[Stall]).end(28_900, A, true);
+    for script in [missed_one_renewal, was_readmitted, stalled_briefly, was_still_valid, was_up] {
+        script.violates(&[Rule::HolderSurvives]);
+    }
+}

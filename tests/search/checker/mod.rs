@@ -1,6 +1,7 @@
 //! Each rule must reject a small history, and each excuse must be no wider than its sentence.
 
 mod excuses;
+mod failures;
 
 use std::{collections::BTreeSet, fs, path::Path};
 

@@ -93,7 +93,7 @@ fn expired_grant(facts: &Facts<'_>, hold: &Hold<'_>) -> Option<Finding> {
 
 /// Reports `hold` if its mode forbids sharing the lock with `others`, the holds of the same lock
 /// that were still active at its grant.
-fn overlap(facts: &Facts<'_>, others: &[&Hold<'_>], hold: &Hold<'_>) -> Option<Finding> {
+pub(super) fn overlap(facts: &Facts<'_>, others: &[&Hold<'_>], hold: &Hold<'_>) -> Option<Finding> {
     let is_allowed = match hold.mode {
         Mode::Exclusive => others.is_empty(),
         Mode::Read => others.iter().all(|other| other.mode == Mode::Read),

@@ -42,6 +42,12 @@ impl Hold<'_> {
         until.saturating_sub(ttl * 11 / 10).max(self.requested_at)
     }
 
+    /// Returns a time just before each successful renewal was requested.
+    pub(super) fn renewal_requests(&self, ttl: Micros) -> impl Iterator<Item = Micros> {
+        // A renewal promises the TTL minus at least 1% of drift.
+        self.promises.iter().skip(1).map(move |(_, until)| until.saturating_sub(ttl * 99 / 100))
+    }
+
     /// Applies an event that followed the grant.
     fn update(&mut self, event: &Event, at: Micros) {
         if let Event::Renewed { until, .. } = *event {

@@ -8,6 +8,7 @@ use super::{
     },
     Excuse, Facts, Finding, Hold, Rule,
     assumptions::taken_from,
+    exclusion::overlap,
     faults::{Period, Span},
 };
 
@@ -41,9 +42,71 @@ fn excuse(facts: &Facts<'_>, hold: &Hold<'_>, lost: Micros) -> Option<Excuse> {
         Some(Excuse::NotReclaimable)
     } else if let Some(excuse) = taken_from(facts, hold, lost) {
         Some(excuse)
+    } else if has_too_few_keys(facts, hold, recent) {
+        Some(Excuse::KeyMissingElsewhere)
+    } else if has_vote_expired_in_outage(facts, hold, recent) {
+        Some(Excuse::NotReclaimable)
     } else {
-        has_too_few_keys(facts, hold, recent).then_some(Excuse::KeyMissingElsewhere)
+        reclaimed_by_rival(facts, hold, recent)
     }
+}
+
+/// Returns the excuse for a second holder that has restored its own key in a quarantine. Only one of
+/// the two can, so the other loses the lock.
+fn reclaimed_by_rival(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> Option<Excuse> {
+    let has_reclaimed = |rival: &Hold<'_>| {
+        facts.faults.during(Effect::Quarantine, recent).any(|quarantine| {
+            let period = quarantine.from.max(recent.0)..=recent.1;
+            rival.renewal_requests(facts.ttl).any(|at| period.contains(&at))
+        })
+    };
+
+    let rivals = facts.holds.iter().filter(|rival| rival.lock == hold.lock && rival.id != hold.id);
+    rivals.filter(|rival| has_reclaimed(rival)).find_map(|rival| {
+        let [first, second] =
+            if rival.granted_at <= hold.granted_at { [rival, hold] } else { [hold, rival] };
+        if first.held_until <= second.granted_at {
+            return None;
+        }
+        overlap(facts, &[first], second)?.excuse
+    })
+}
+
+/// Whether one node missed two renewals before its quarantine, so that its vote expired before the
+/// holder could restore it, and the lock then ran out because other nodes stalled.
+fn has_vote_expired_in_outage(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool {
+    let (confirmed_at, lost_at) = recent;
+    if !has_expired(facts, hold, lost_at) {
+        return false;
+    }
+
+    let faults = &facts.faults;
+    let is_long = |stall: &Span| {
+        stall.to.min(lost_at).saturating_sub(stall.from.max(confirmed_at)) >= facts.ttl / 2
+    };
+    let stalls = || {
+        let all = faults.during(Effect::Stall, recent);
+        all.filter(|stall| !stall.is_observed() && stall.affects(hold.client()) && is_long(stall))
+    };
+
+    let until_first_retry = micros(facts.history.profile.quarantine) + retry_time(facts);
+    faults.during(Effect::Quarantine, (hold.granted_at, lost_at)).any(|outage| {
+        let renewals = hold.renewal_requests(facts.ttl);
+        let missed = renewals.filter(|at| (outage.from..=outage.to).contains(at)).count();
+        // A node that alone rules out a quorum cannot have missed a successful renewal.
+        let is_minority_outage = outage.fault.nodes.len() == 1
+            && outage.fault.has(Effect::Stall)
+            && !faults.leave_no_quorum([outage].into_iter());
+        is_minority_outage
+            && missed >= 2
+            && lost_at < outage.to + until_first_retry
+            && faults.leave_no_quorum(stalls().chain([outage]))
+    })
+}
+
+/// The longest delay until a holder repeats a failed renewal.
+fn retry_time(facts: &Facts<'_>) -> Micros {
+    facts.ttl / 5
 }
 
 /// Whether the validity ended after the holder had been without a quorum for half the TTL.
@@ -59,7 +122,7 @@ fn is_long_stall(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool {
     let stalled = faults.time_without_quorum(&stalls, margin, recent);
     let mut latencies = faults.during(Effect::Latency, recent);
     let is_slow = stalled > 0 && latencies.any(|span| span.affects(hold.client()));
-    let retry = if is_slow { facts.ttl / 5 } else { 0 };
+    let retry = if is_slow { retry_time(facts) } else { 0 };
 
     has_expired(facts, hold, recent.1) && stalled + retry >= micros(profile.survivable_stall)
 }

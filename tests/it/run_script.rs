@@ -97,6 +97,22 @@ fn missing_dependency_is_never_a_full_pass() {
 }
 
 #[test]
+fn quick_run_installs_nothing_and_says_what_it_left_out() {
+    for cargo in ["", r#"[ "$1" != nextest ]"#] {
+        let machine = Machine::without(&PROGRAMS);
+        machine.stub("id", "echo 0");
+        machine.stub("cargo", cargo);
+        let text = machine.run(&["--quick"], &[], 0);
+        assert_contains(&text, &["--lib --bins --test it --test sim", "certificate", "left out: "]);
+        assert!(!text.contains("apt-get") && !text.contains("--all-features"), "{text}");
+        assert!(text.ends_with("PASSED: the quick tests\n"), "{text}");
+
+        machine.stub("cargo", "exit 101");
+        assert!(machine.run(&["--quick"], &[], 101).ends_with("FAILED with status 101\n"));
+    }
+}
+
+#[test]
 fn redis_py_is_installed_without_root() {
     let machine = Machine::without(&[]);
     machine.stub("python3", "exit 1");
@@ -169,10 +185,7 @@ fn plain_cargo_skips_tests_in_each_suite() {
     let machine = Machine::without(&["redis-server", "mariadbd"]);
     machine.stub("cargo", r#"[ "$1" != nextest ]"#);
     let text = machine.run(&[], &[], INCOMPLETE);
-    assert_contains(
-        &text,
-        &["--lib --bins", "--test stores -- --skip support::twin:: --skip mysql\n"],
-    );
+    assert_contains(&text, &["--lib --bins", "--test stores -- --skip mysql\n"]);
     for suite in ["redis", "cli", "chaos"] {
         assert!(!text.contains(&format!("--test {suite}")), "{text}");
     }

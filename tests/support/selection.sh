@@ -7,7 +7,7 @@
 tests_that_need() {
     case $1 in
         redis)
-            echo redis cli failover hosted /support::twin:: postgres/web_service:: \
+            echo redis cli failover hosted postgres/web_service:: \
                 conformance/{single_node::,evicting::,quorum::,sentinel::,cluster::,lazy_redis} \
                 etcd/{tokens_fence_memory_postgres_and_redis,non_etcd_servers_are_named}
             ;;
@@ -116,5 +116,26 @@ run_each_suite() {
         [[ $suite != chaos && $suite != mutants ]] || continue
         run_suite "$suite" --test "$suite" || status=$?
     done
+    return "$status"
+}
+
+# Runs the suites that need neither a server nor a long search.
+run_quick_tests() {
+    local status=0
+    # shellcheck disable=SC2034 # `find_missing` reads it
+    dependencies="protoc openssl"
+    # shellcheck disable=SC2034 # `report_skipped` reads it
+    cause="--quick installs nothing"
+    find_missing
+
+    if cargo nextest --version >/dev/null 2>&1; then
+        run_nextest --no-fail-fast --lib --bins --test it --test sim || status=$?
+    else
+        run_suite quick --lib --bins --test it --test sim || status=$?
+    fi
+
+    report_skipped
+    say "left out: the suites that use servers or SQLite, the fault search and the doctests"
+    if [[ $status == 0 ]]; then say "PASSED: the quick tests"; else say "FAILED with status $status"; fi
     return "$status"
 }

@@ -11,14 +11,10 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{
-    Server, holds_within,
-    process::{dies_with_us, freeze, mortal_command, process_state, spawn},
-};
+use super::process::{freeze, mortal_command, spawn};
 
 /// The prefix that distinguishes the child's messages from test harness output.
 const MARK: &str = "twin: ";
-const STOP_LIMIT: Duration = Duration::from_secs(5);
 
 /// A child process that runs one test of this binary. It is killed on drop.
 #[derive(Debug)]
@@ -102,28 +98,4 @@ impl Drop for Twin {
 pub fn say(what: &str) {
     // The harness may be in the middle of a line.
     writeln!(stdout(), "\n{MARK}{what}").expect("the test listens");
-}
-
-const WITH_SERVER: &str = "QUORUMLOCK_TEST_WITH_SERVER";
-
-/// Not a test: the process that the next test kills.
-#[test]
-fn a_process_with_a_server() {
-    if env::var_os(WITH_SERVER).is_some() {
-        let server = Server::start();
-        say(&server.pid().to_string());
-        thread::sleep(STOP_LIMIT);
-    }
-}
-
-// Otherwise servers of broken runs would stay on the machine.
-#[test]
-fn a_server_ends_with_a_test_process_that_is_killed() {
-    // Requires support for the parent-death signal.
-    if dies_with_us() {
-        let twin = Twin::start("support::twin::a_process_with_a_server", (WITH_SERVER, "yes"));
-        let pid = twin.says("", STOP_LIMIT * 4).parse().expect("the id of a process");
-        drop(twin);
-        assert!(holds_within(STOP_LIMIT, || matches!(process_state(pid), None | Some('Z'))));
-    }
 }

@@ -4,3 +4,4 @@
 mod forking;
 mod io_thread;
 mod shutdown;
+mod test_servers;

@@ -25,7 +25,7 @@ pub(crate) struct Observation {
     /// A time at which the node had been quarantined for at least `waited` under this marker.
     pub(crate) since: Moment,
     pub(crate) waited: Duration,
-    /// Whether the server is remote and has started recently, or had when its quarantine was observed.
+    /// Whether the server has started recently, or had when its quarantine was observed.
     pub(super) is_young: bool,
     /// When the inspection started.
     pub(crate) requested_at: Moment,

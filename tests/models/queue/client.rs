@@ -9,7 +9,7 @@ use super::super::{OWNER, RUN_ID, admitted, at, gate, params, unfenced};
 use crate::{
     backend::redis::{
         protocol::HandedOver,
-        safety::{IfHeld, LeaseState, Reply, Stamp, Waiters},
+        safety::{IfHeld, LeaseState, Reply, Waiters, request::Stamp},
     },
     types::{Answer, NodeFailure},
 };

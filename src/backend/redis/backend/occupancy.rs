@@ -28,7 +28,7 @@ impl Quorum {
         let started = self.clock.now();
         let mut round = Round::start(vec![NodeOutcome::Pending; self.drivers.len()], |reply_to| {
             if let Some(driver) = self.drivers.get(reply_to.index()) {
-                driver.request(Operation::Exists { keys: keys.into() }, limit, reply_to);
+                driver.execute(Operation::Exists { keys: keys.into() }, limit, reply_to);
             }
         });
 

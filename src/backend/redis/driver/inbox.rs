@@ -8,9 +8,9 @@ use std::{
 };
 
 use crate::{
-    backend::redis::safety::{Reply, Stamp},
+    backend::redis::safety::Reply,
     runtime::{Mutex, MutexGuard},
-    types::{Answer, NodeFailure, Outcome},
+    types::{Answer, Outcome},
 };
 
 /// A single-consumer reply queue. Every held lock has one, so it allocates no buffer while empty,
@@ -52,44 +52,34 @@ pub(crate) struct Delivery {
 #[derive(Clone, Debug)]
 pub(crate) struct ReplyTo {
     round: u64,
-    stamp: Stamp,
+    index: usize,
     to: Arc<Inbox>,
 }
 
 impl ReplyTo {
-    /// Returns the destination for a reply of the node at `index`. No lease records that reply,
-    /// unless the destination is [`stamped`](Self::stamped).
+    /// Returns the destination for a reply of the node at `index`.
     pub(crate) fn new(to: &Arc<Inbox>, round: u64, index: usize) -> Self {
-        Self { round, stamp: Stamp::unrecorded(index), to: Arc::clone(to) }
-    }
-
-    /// Makes this the destination of the request with this stamp.
-    pub(crate) fn stamped(self, stamp: Stamp) -> Self {
-        Self { stamp, ..self }
+        Self { round, index, to: Arc::clone(to) }
     }
 
     /// Returns the node's index.
     pub(crate) fn index(&self) -> usize {
-        self.stamp.node()
+        self.index
     }
 
-    pub(super) fn stamp(&self) -> Stamp {
-        self.stamp
-    }
-
-    /// Delivers the outcome. It is ignored if the round is over.
-    pub(crate) fn send(self, outcome: Outcome) {
-        let reply = self.stamp.reply(outcome);
+    /// Delivers an outcome that no lease records, such as that of a release.
+    pub(super) fn send(self, outcome: Outcome) {
+        let reply = Reply::unrecorded(self.index, outcome);
         self.deliver(reply);
     }
 
-    pub(super) fn deliver(self, reply: Reply) {
+    /// Delivers the reply. It is ignored if the round is over.
+    pub(crate) fn deliver(self, reply: Reply) {
         self.to.put(Delivery { round: self.round, reply, is_in_doubt: false });
     }
 
     /// Delivers the failure of an owner that [is in doubt](Delivery::is_in_doubt).
-    pub(crate) fn send_in_doubt(self, failure: NodeFailure) {
-        let reply = self.stamp.reply(Err(failure));
+    pub(crate) fn deliver_in_doubt(self, reply: Reply) {
         self.to.put(Delivery { round: self.round, reply, is_in_doubt: true });
     }
 }

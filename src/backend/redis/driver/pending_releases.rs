@@ -10,7 +10,7 @@ use std::{
 
 use super::ReplyTo;
 use crate::{
-    backend::redis::by_owner::ByOwner,
+    backend::redis::{by_owner::ByOwner, safety::Ended},
     runtime::Moment,
     types::{Key, NodeFailure, Outcome, OwnerId},
 };
@@ -18,8 +18,7 @@ use crate::{
 /// A request to release one owner's key.
 #[derive(Clone, Debug)]
 pub(crate) struct Release {
-    pub(crate) key: Key,
-    pub(crate) owner: OwnerId,
+    pub(crate) ended: Ended,
     /// Set for a failed attempt to resume, which restores the detached lock until this time instead.
     pub(crate) undo_until: Option<Moment>,
     /// Whether a caller waits for the replies.
@@ -27,9 +26,13 @@ pub(crate) struct Release {
 }
 
 impl Release {
+    pub(super) fn key(&self) -> &Key {
+        self.ended.key()
+    }
+
     /// The approximate size of the request, which names the owner, the lock, its counter and its queue.
     pub(super) fn bytes(&self) -> usize {
-        self.key.as_str().len().saturating_mul(3).saturating_add(OVERHEAD_BYTES)
+        self.key().as_str().len().saturating_mul(3).saturating_add(OVERHEAD_BYTES)
     }
 }
 
@@ -103,14 +106,14 @@ impl PendingReleases {
 
     /// Adds a release. A second release for the same owner only replaces `reply_to`, if given.
     pub(super) fn insert(&mut self, release: Release, reply_to: Option<ReplyTo>) {
-        let owner = release.owner;
+        let owner = release.ended.owner();
         if let Some(entry) = self.entries.get_mut(&owner) {
             if reply_to.is_some() {
                 entry.reply_to = reply_to;
             }
             return;
         }
-        self.unsent.insert((release.key.clone(), owner));
+        self.unsent.insert((release.key().clone(), owner));
         let entry = PendingRelease { release, reply_to, progress: Progress::Unsent, missed: false };
         self.entries.insert(owner, entry);
         self.to_send.push_back(owner);
@@ -158,7 +161,7 @@ impl PendingReleases {
         let bytes = entry.release.bytes();
         match progress {
             Progress::Unsent => {
-                self.unsent.insert((entry.release.key.clone(), owner));
+                self.unsent.insert((entry.release.key().clone(), owner));
             }
             Progress::SentInTurn => self.bytes_in_turn = self.bytes_in_turn.saturating_add(bytes),
             Progress::SentAhead => {}
@@ -171,7 +174,7 @@ impl PendingReleases {
         let bytes = entry.release.bytes();
         match entry.progress {
             Progress::Unsent => {
-                self.unsent.remove(&(entry.release.key.clone(), owner));
+                self.unsent.remove(&(entry.release.key().clone(), owner));
             }
             Progress::SentInTurn => self.bytes_in_turn = self.bytes_in_turn.saturating_sub(bytes),
             Progress::SentAhead => {}
@@ -267,7 +270,11 @@ mod tests {
     use super::*;
 
     fn release(owner: OwnerId) -> Release {
-        Release { key: Key::new("k"), owner, undo_until: None, is_awaited: false }
+        Release {
+            ended: Ended::by_shutdown(Key::new("k"), owner),
+            undo_until: None,
+            is_awaited: false,
+        }
     }
     use crate::types::Answer;
 

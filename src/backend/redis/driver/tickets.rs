@@ -17,8 +17,11 @@
 //! repair of that key overwrites it.
 
 use crate::{
-    backend::redis::protocol::{Operation, mirror::MIRROR_PERMISSIONS},
-    types::{NodeFailure, OwnerId, TicketId},
+    backend::redis::{
+        protocol::{Operation, mirror::MIRROR_PERMISSIONS},
+        safety::Request,
+    },
+    types::NodeFailure,
 };
 
 /// What a driver knows about the tickets that its node can honour.
@@ -31,20 +34,12 @@ pub(super) struct Tickets {
 }
 
 impl Tickets {
-    /// Returns the operation to send for `requested`, which is unchanged unless it resumes a ticket.
+    /// Returns the request to send for `requested`, which is unchanged unless it resumes a ticket.
     ///
     /// If the ticket is of another lineage, the result is a request that cannot resume it. Fails if other
     /// clients use the mirror, and this client may not access it.
-    pub(super) fn operation_to_send(
-        &self,
-        requested: &Operation,
-    ) -> Result<Operation, NodeFailure> {
-        let mut operation = requested.clone();
-        let Operation::Resume { owner, epoch: lineage, .. } = &mut operation else {
-            return Ok(operation);
-        };
-
-        if self.is_mirror_denied {
+    pub(super) fn request_to_send(&self, requested: &Request) -> Result<Request, NodeFailure> {
+        if self.is_mirror_denied && matches!(requested.operation(), Operation::Resume { .. }) {
             // The detached lock would stay in the mirror. Another client would restore it from there, and
             // the ticket could be used twice.
             let reason = format!(
@@ -53,21 +48,6 @@ impl Tickets {
             );
             return Err(NodeFailure::Unfit { reason });
         }
-
-        // A node with another lineage may have restored a used ticket from a snapshot, so it must not resume
-        // this one. But failing here could reject a valid ticket, because `self.lineage` may be outdated.
-        // So send a request that cannot match, to have the node check the marker ID that accompanies it:
-        // - If that ID is outdated, the node refuses the request, and the driver reads the new lineage.
-        // - If it is current, the node reports the ticket as missing, which is then the right answer.
-        if self.lineage != Some(*lineage) {
-            *owner = with_unissued_ticket(*owner);
-        }
-        Ok(operation)
+        Ok(requested.for_lineage(self.lineage))
     }
-}
-
-/// Inverts the bits of the ticket ID within `owner`, so that it names a ticket that was never issued.
-fn with_unissued_ticket(owner: OwnerId) -> OwnerId {
-    let TicketId(issued) = TicketId::of(owner);
-    TicketId(!issued).attempt(owner)
 }

@@ -7,13 +7,22 @@ use crate::{
     backend::redis::{
         by_owner::ByOwner,
         driver::{NodeDriver, Release},
+        safety::Ended,
     },
     runtime::{Moment, Mutex, MutexGuard},
     types::{Key, OwnerId},
 };
 
-/// Each owner's release, and the [bits](node_bit) of the nodes whose drivers accepted a request.
-type Requests = ByOwner<(Release, u64)>;
+/// What a shutdown needs to release one owner.
+#[derive(Debug)]
+struct Attempt {
+    key: Key,
+    undo_until: Option<Moment>,
+    /// The [bits](node_bit) of the nodes whose drivers accepted a request.
+    nodes: u64,
+}
+
+type Requests = ByOwner<Attempt>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Acquiring(Mutex<Requests>);
@@ -34,10 +43,8 @@ impl Acquiring {
     /// Records that the owner may have a key or queue entry on these nodes.
     pub(super) fn insert(&self, owner: OwnerId, key: &Key, nodes: u64, undo_until: Option<Moment>) {
         let mut by_owner = self.by_owner();
-        let (_, requested) = by_owner.entry(owner).or_insert_with(|| {
-            (Release { key: key.clone(), owner, undo_until, is_awaited: false }, 0)
-        });
-        *requested |= nodes;
+        let new_attempt = || Attempt { key: key.clone(), undo_until, nodes: 0 };
+        by_owner.entry(owner).or_insert_with(new_attempt).nodes |= nodes;
     }
 
     pub(crate) fn remove(&self, owner: OwnerId) {
@@ -47,7 +54,9 @@ impl Acquiring {
     /// The watchdog must be closed first, so that none of these votes can become a valid lease.
     pub(crate) fn release_all(&self, drivers: &[NodeDriver]) {
         let by_owner = self.by_owner().take_sorted();
-        for (_, (release, nodes)) in by_owner {
+        for (owner, Attempt { key, undo_until, nodes }) in by_owner {
+            let release =
+                Release { ended: Ended::by_shutdown(key, owner), undo_until, is_awaited: false };
             for (index, driver) in drivers.iter().enumerate() {
                 if nodes & node_bit(index) != 0 {
                     driver.release(release.clone(), None);

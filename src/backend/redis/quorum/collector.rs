@@ -6,7 +6,6 @@ use super::{ownership::Origin, round::replies_needed};
 use crate::{
     backend::redis::{
         driver::{Delivery, Inbox, ReplyTo},
-        protocol::Operation,
         safety::{LeaseState, Request, tally::PerNode},
     },
     runtime::Moment,
@@ -44,22 +43,22 @@ impl VoteCollector {
         Self { lease, nodes, prompt_until: Moment::NEVER, inbox: None }
     }
 
-    /// Lets the lease `create` a request for a node's vote. Returns its operation and reply destination.
+    /// Lets the lease `create` a request for a node's vote. Returns it with its reply destination.
     pub(super) fn request(
         &mut self,
         index: usize,
         create: impl FnOnce(&mut LeaseState) -> Option<Request>,
-    ) -> Option<(Operation, ReplyTo)> {
+    ) -> Option<(Request, ReplyTo)> {
         let node = self.nodes.get_mut(index)?;
         node.needs_release |= node.may_leave_state(self.lease.votes().outcomes().nth(index)?);
 
-        let Request { operation, stamp, .. } = create(&mut self.lease)?;
-        node.waits = operation.waiter().is_some();
+        let request = create(&mut self.lease)?;
+        node.waits = request.operation().waiter().is_some();
         node.is_in_doubt = false;
         node.origin = None;
 
         let reply_to = ReplyTo::new(self.inbox.get_or_insert_default(), 0, index);
-        Some((operation, reply_to.stamped(stamp)))
+        Some((request, reply_to))
     }
 
     /// Waits for the next replies, and returns their highest latency. Cancel safe.
@@ -227,28 +226,32 @@ mod tests {
     }
 
     /// Requests the vote of node 0.
-    fn request(votes: &mut VoteCollector, if_held: IfHeld) -> ReplyTo {
+    fn request(votes: &mut VoteCollector, if_held: IfHeld) -> (Request, ReplyTo) {
         let params = Defaults::default().params(LockOptions::new()).unwrap();
         let create =
             |lease: &mut LeaseState| lease.request_vote(0, if_held, &params, Moment::ORIGIN);
-        votes.request(0, create).unwrap().1
+        votes.request(0, create).unwrap()
     }
 
-    fn answer(votes: &mut VoteCollector, reply_to: ReplyTo, outcome: Outcome) {
-        reply_to.send(outcome);
+    fn answer(
+        votes: &mut VoteCollector,
+        (request, reply_to): (Request, ReplyTo),
+        outcome: Outcome,
+    ) {
+        reply_to.deliver(request.answered(outcome));
         votes.process_replies();
     }
 
     #[test]
     fn doubt_applies_only_to_the_latest_request() {
         let mut votes = collector();
-        let first = request(&mut votes, IfHeld::Queue);
-        first.clone().send_in_doubt(NodeFailure::Unresponsive);
+        let (first, reply_to) = request(&mut votes, IfHeld::Queue);
+        reply_to.clone().deliver_in_doubt(first.fail(NodeFailure::Unresponsive));
         votes.process_replies();
         assert!(votes.is_in_doubt());
 
         request(&mut votes, IfHeld::Queue);
-        first.send_in_doubt(NodeFailure::Unresponsive);
+        reply_to.deliver_in_doubt(first.fail(NodeFailure::Unresponsive));
         votes.process_replies();
         assert!(!votes.is_in_doubt());
     }
@@ -267,9 +270,9 @@ mod tests {
         ] {
             let actual = [IfHeld::Refuse, IfHeld::Queue].map(|if_held| {
                 let mut votes = collector();
-                let reply_to = request(&mut votes, if_held);
+                let sent = request(&mut votes, if_held);
                 if let Some(outcome) = outcome.clone() {
-                    answer(&mut votes, reply_to, outcome);
+                    answer(&mut votes, sent, outcome);
                 }
                 votes.open()[0] == NodeOutcome::Pending
             });
@@ -279,8 +282,8 @@ mod tests {
         // An earlier request may have left a queue entry, whatever the latest outcome is.
         let mut votes = collector();
         for outcome in [Ok(Answer::Queued { remaining: None }), Err(NodeFailure::Unresponsive)] {
-            let reply_to = request(&mut votes, IfHeld::Queue);
-            answer(&mut votes, reply_to, outcome);
+            let sent = request(&mut votes, IfHeld::Queue);
+            answer(&mut votes, sent, outcome);
         }
         assert_eq!(votes.open()[0], NodeOutcome::Pending);
     }

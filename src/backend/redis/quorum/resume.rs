@@ -11,7 +11,7 @@ use super::{Quorum, claim::Claim, decision::decide};
 use crate::{
     backend::redis::{
         driver::{NodeDriver, Release},
-        safety::tally::Decision,
+        safety::{Ended, tally::Decision},
     },
     runtime::Moment,
     types::{
@@ -153,15 +153,8 @@ impl Quorum {
     ) {
         for (index, driver) in self.drivers.iter().enumerate() {
             if is_selected(index) {
-                driver.release(
-                    Release {
-                        key: key.clone(),
-                        owner: id.owner(),
-                        undo_until: None,
-                        is_awaited: false,
-                    },
-                    None,
-                );
+                let ended = Ended::ticket(key.clone(), id);
+                driver.release(Release { ended, undo_until: None, is_awaited: false }, None);
             }
         }
     }

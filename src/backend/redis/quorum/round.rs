@@ -1,6 +1,6 @@
 //! Sends one operation to several nodes concurrently, and collects the outcomes.
 
-use std::{mem, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use tokio::time::timeout;
 
@@ -16,8 +16,6 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Round {
     outcomes: Box<[NodeOutcome]>,
-    /// The replies behind those outcomes, for a lease to record.
-    replies: Vec<Delivery>,
     inbox: Arc<Inbox>,
 }
 
@@ -31,7 +29,7 @@ impl Round {
                 send(ReplyTo::new(&inbox, 0, index));
             }
         }
-        Self { outcomes: known.into(), replies: Vec::new(), inbox }
+        Self { outcomes: known.into(), inbox }
     }
 
     /// Adds a node to the round, and returns the destination for its reply.
@@ -42,29 +40,55 @@ impl Round {
         ReplyTo::new(&self.inbox, 0, index)
     }
 
-    /// Waits for the next replies. Cancel safe.
-    pub(crate) async fn next(&mut self) {
-        let replies = self.inbox.wait(replies_needed(self.outcomes.iter())).await;
-        self.note(replies);
+    /// Waits for the next replies, which the caller must pass to [`note`](Self::note). Cancel safe.
+    pub(super) async fn receive(&self) -> Vec<Delivery> {
+        self.inbox.wait(replies_needed(self.outcomes.iter())).await
+    }
+
+    /// Sets the outcome of each reply's node to the one that `record` returns.
+    pub(super) fn note(
+        &mut self,
+        replies: &[Delivery],
+        mut record: impl FnMut(&Reply) -> NodeOutcome,
+    ) {
+        for Delivery { reply, .. } in replies {
+            if let Some(slot) = self.outcomes.get_mut(reply.node()) {
+                *slot = record(reply);
+            }
+        }
     }
 
     /// Waits up to `limit` for `decide` to return a verdict. Cancel safe.
     ///
     /// Drivers have their own timeouts, but cannot enforce them if they are overloaded or their
     /// runtime is stalled.
-    pub(crate) async fn decided<V>(
+    pub(crate) fn decided<V>(
         &mut self,
         limit: Duration,
         decide: impl Fn(&[NodeOutcome]) -> Option<V>,
+    ) -> impl Future<Output = Option<V>> {
+        self.decided_with(limit, as_reported, decide)
+    }
+
+    /// Like [`decided`](Self::decided), but passes each reply to `record`, which returns its outcome.
+    pub(super) async fn decided_with<V>(
+        &mut self,
+        limit: Duration,
+        record: impl FnMut(&Reply) -> NodeOutcome,
+        decide: impl Fn(&[NodeOutcome]) -> Option<V>,
     ) -> Option<V> {
-        if let Ok(verdict) = timeout(limit, self.verdict(&decide)).await {
+        if let Ok(verdict) = timeout(limit, self.verdict(record, &decide)).await {
             return verdict;
         }
         self.give_up(&NodeFailure::Timeout { after: limit });
         decide(&self.outcomes)
     }
 
-    async fn verdict<V>(&mut self, decide: impl Fn(&[NodeOutcome]) -> Option<V>) -> Option<V> {
+    async fn verdict<V>(
+        &mut self,
+        mut record: impl FnMut(&Reply) -> NodeOutcome,
+        decide: impl Fn(&[NodeOutcome]) -> Option<V>,
+    ) -> Option<V> {
         loop {
             if let Some(verdict) = decide(&self.outcomes) {
                 return Some(verdict);
@@ -72,53 +96,34 @@ impl Round {
             if !self.outcomes.contains(&NodeOutcome::Pending) {
                 return None;
             }
-            self.next().await;
+            let replies = self.receive().await;
+            self.note(&replies, &mut record);
         }
     }
 
     /// Returns the outcomes received so far.
     pub(crate) fn outcomes(&mut self) -> &[NodeOutcome] {
+        self.outcomes_with(as_reported)
+    }
+
+    /// Like [`outcomes`](Self::outcomes), but passes each new reply to `record`.
+    pub(super) fn outcomes_with(
+        &mut self,
+        record: impl FnMut(&Reply) -> NodeOutcome,
+    ) -> &[NodeOutcome] {
         let replies = self.inbox.take();
-        self.note(replies);
+        self.note(&replies, record);
         &self.outcomes
-    }
-
-    /// Removes and returns the replies that [`outcomes`](Self::outcomes) has reflected so far.
-    pub(super) fn take_replies(&mut self) -> impl Iterator<Item = Reply> + use<> {
-        mem::take(&mut self.replies).into_iter().map(|delivery| delivery.reply)
-    }
-
-    /// Consumes the replies so far, and replaces the outcome of each with the one that `judge` returns.
-    pub(super) fn revise(&mut self, judge: impl Fn(&Reply) -> NodeOutcome) -> &[NodeOutcome] {
-        let replies = self.inbox.take();
-        self.note(replies);
-        for reply in self.take_replies() {
-            if let Some(slot) = self.outcomes.get_mut(reply.node()) {
-                *slot = judge(&reply);
-            }
-        }
-        &self.outcomes
-    }
-
-    fn note(&mut self, replies: Vec<Delivery>) {
-        for Delivery { reply, .. } in &replies {
-            if let Some(slot) = self.outcomes.get_mut(reply.node()) {
-                *slot = reply.outcome().clone().into();
-            }
-        }
-
-        if self.replies.is_empty() {
-            // This saves an allocation for each release.
-            self.replies = replies;
-        } else {
-            self.replies.extend(replies);
-        }
     }
 
     fn give_up(&mut self, failure: &NodeFailure) {
         let pending = self.outcomes.iter_mut().filter(|o| **o == NodeOutcome::Pending);
         pending.for_each(|outcome| *outcome = NodeOutcome::Failed(failure.clone()));
     }
+}
+
+pub(super) fn as_reported(reply: &Reply) -> NodeOutcome {
+    reply.outcome().clone().into()
 }
 
 /// How many further successes must arrive before a decision is possible. Waking the caller for each

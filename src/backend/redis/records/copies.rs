@@ -262,7 +262,7 @@ impl Copies {
         };
         Round::start((0..self.quorum.drivers.len()).map(initial).collect(), |reply_to| {
             if let Some(driver) = self.quorum.drivers.get(reply_to.index()) {
-                driver.request(operation.clone(), MAX_WAIT.max(self.timeout), reply_to);
+                driver.execute(operation.clone(), MAX_WAIT.max(self.timeout), reply_to);
             }
         })
     }

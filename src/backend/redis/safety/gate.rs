@@ -14,13 +14,13 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
-    request::{HeldVote, Request},
+    request::{Ended, HeldVote, Reply, Request, Stamp},
     waiters::Waiters,
 };
 use crate::{
     backend::redis::protocol::{AdmissionEpoch, FleetKeys, Marker, Operation},
     runtime::Moment,
-    types::{Key, OwnerId},
+    types::{Outcome, OwnerId},
 };
 
 /// The ID of a marker under which the node may vote.
@@ -70,31 +70,29 @@ pub(crate) struct Permission {
 #[derive(Debug)]
 pub(crate) struct Cleared {
     pub(super) operation: Operation,
+    pub(super) stamp: Stamp,
     /// Set for a vote, and for an extension if the marker is known.
     pub(super) marker_id: Option<MarkerId>,
 }
 
+/// An operation that has been passed to a connection. Only this turns a response into a reply that
+/// a lease records, and only once.
+#[derive(Debug)]
+pub(crate) struct Sent(Stamp);
+
+impl Sent {
+    pub(crate) fn answered(self, outcome: Outcome) -> Reply {
+        self.0.reply(outcome)
+    }
+}
+
 impl Cleared {
-    /// Returns a release, which needs no permission. Unless `keep_ms` is 0, it restores a detached lock.
-    pub(crate) fn release(key: Key, owner: OwnerId, keep_ms: u64) -> Self {
-        let operation = if keep_ms > 0 {
-            Operation::Undo { key, owner, keep_ms }
-        } else {
-            Operation::Release { key, owner }
-        };
-        Self { operation, marker_id: None }
-    }
-
-    pub(crate) fn ping(nonce: u64) -> Self {
-        Self { operation: Operation::Ping { nonce }, marker_id: None }
-    }
-
     pub(crate) fn operation(&self) -> &Operation {
         &self.operation
     }
 
-    pub(crate) fn into_operation(self) -> Operation {
-        self.operation
+    pub(crate) fn into_sent(self) -> (Operation, Sent) {
+        (self.operation, Sent(self.stamp))
     }
 
     pub(crate) fn marker_id(&self) -> Option<&MarkerId> {
@@ -125,8 +123,10 @@ impl Cleared {
 }
 
 /// One node's current permission.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Gate {
+    /// The node's index.
+    node: usize,
     permission: Option<Permission>,
     /// The latest quarantine, even if it is no longer current.
     quarantine: Option<WaitingId>,
@@ -136,6 +136,15 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
+    pub(crate) fn new(node: usize) -> Self {
+        Self { node, permission: None, quarantine: None, confirmed: BTreeSet::new() }
+    }
+
+    /// Returns the node's index.
+    pub(crate) fn node(&self) -> usize {
+        self.node
+    }
+
     /// Replaces the permission with that of a new verdict.
     pub(crate) fn update(&mut self, permission: Option<Permission>) {
         let marker_id = permission.as_ref().and_then(|permission| permission.marker_id.as_ref());
@@ -200,7 +209,10 @@ impl Gate {
         reply_to: &T,
     ) -> Option<Cleared> {
         let Request { operation, stamp, vote } = request;
-        if !self.applies_to(run_id) || !self.allows(&operation) || waiters.is_in_doubt(&operation) {
+        if stamp.node != self.node || !self.applies_to(run_id) {
+            return None;
+        }
+        if !self.allows(&operation) || waiters.is_in_doubt(&operation) {
             return None;
         }
 
@@ -209,18 +221,36 @@ impl Gate {
         }
         let names_marker = operation.is_grant() || vote.is_some();
         let marker_id = if names_marker { self.marker_id().cloned() } else { None };
-        Some(Cleared { operation, marker_id })
+        Some(Cleared { operation, stamp, marker_id })
     }
 
-    /// Returns the refill that restores `vote`, after `extension` found no key under `sent_with`.
+    /// Returns a release, which needs no permission. Unless `keep_ms` is 0, it restores a detached lock.
+    pub(crate) fn release(&self, ended: Ended, keep_ms: u64) -> Cleared {
+        let Ended { key, owner } = ended;
+        let operation = if keep_ms > 0 {
+            Operation::Undo { key, owner, keep_ms }
+        } else {
+            Operation::Release { key, owner }
+        };
+        Cleared { operation, stamp: Stamp::unrecorded(self.node), marker_id: None }
+    }
+
+    pub(crate) fn ping(&self, nonce: u64) -> Cleared {
+        let operation = Operation::Ping { nonce };
+        Cleared { operation, stamp: Stamp::unrecorded(self.node), marker_id: None }
+    }
+
+    /// Returns the refill that restores the vote of `extension`, after it found no key under `sent_with`.
     pub(crate) fn reclaim(
         &self,
-        extension: &Operation,
+        extension: &Request,
         sent_with: &MarkerId,
-        vote: HeldVote,
         now: Moment,
     ) -> Option<Cleared> {
-        let Operation::Extend { key, owner, ttl_ms } = extension.clone() else { return None };
+        let Request { operation, stamp, vote } = extension.clone();
+        let (Operation::Extend { key, owner, ttl_ms }, Some(vote)) = (operation, vote) else {
+            return None;
+        };
         let is_same_quarantine =
             matches!(sent_with, MarkerId::Waiting(_)) && self.marker_id() == Some(sent_with);
         if !is_same_quarantine || now >= vote.until || self.confirmed.contains(&owner) {
@@ -229,7 +259,7 @@ impl Gate {
 
         let HeldVote { idle_ms, token, .. } = vote;
         let operation = Operation::Refill { key, owner, ttl_ms, idle_ms, token };
-        Some(Cleared { operation, marker_id: Some(sent_with.clone()) })
+        Some(Cleared { operation, stamp, marker_id: Some(sent_with.clone()) })
     }
 
     /// Records that the node has the owner's key.
@@ -240,7 +270,7 @@ impl Gate {
     }
 
     /// Discards the state of an owner that has been released.
-    pub(crate) fn released(&mut self, owner: OwnerId) {
-        self.confirmed.remove(&owner);
+    pub(crate) fn released(&mut self, ended: &Ended) {
+        self.confirmed.remove(&ended.owner);
     }
 }

@@ -24,14 +24,14 @@ use std::time::Duration;
 
 use super::{
     fencing,
-    request::{HeldVote, Purpose, Reply, Request, Stamp},
+    request::{Ended, HeldVote, Purpose, Reply, Request, Stamp},
     votes::Votes,
 };
 use crate::{
     backend::redis::protocol::Operation,
     runtime::Moment,
     types::{
-        FencingToken, Key, LockParams, NodeFailure, OwnerId, millis,
+        FencingToken, Key, LockParams, NodeFailure, OwnerId, TicketId, millis,
         validity::{valid_for, valid_until},
     },
 };
@@ -293,9 +293,32 @@ impl LeaseState {
         is_valid
     }
 
-    /// Ends the attempt or lease. Call this before releasing any of its keys.
-    pub(crate) fn release(&mut self) {
+    /// Requests that one node replace the key with a detached lock, if its vote still counts. Any
+    /// other key may have arrived after another client held the lock.
+    pub(crate) fn request_detachment(
+        &self,
+        node: usize,
+        ticket: TicketId,
+        keep_for: Duration,
+        now: Moment,
+    ) -> Option<Request> {
+        if self.phase != LeasePhase::Detaching || now >= self.votes.until(node) {
+            return None;
+        }
+        let operation = Operation::Detach {
+            key: self.key.clone(),
+            owner: self.owner,
+            ticket: ticket.owner(),
+            keep_ms: millis(keep_for),
+            epoch: 0,
+        };
+        Some(Request { operation, stamp: self.stamp(node, now, Purpose::Other), vote: None })
+    }
+
+    /// Ends the attempt or lease, so that its keys can be released.
+    pub(crate) fn release(&mut self) -> Ended {
         self.phase = LeasePhase::Released { was_lost: self.is_lost() };
+        Ended { key: self.key.clone(), owner: self.owner }
     }
 }
 

@@ -4,10 +4,10 @@
 //! Everything here is pure: the caller supplies the time and the random IDs, and performs the I/O.
 //! A request takes these steps:
 //!
-//! 1. An owner's [`LeaseState`] creates it, with a [`Stamp`] that records when.
+//! 1. An owner's [`LeaseState`] creates it, with a [stamp](request::Stamp) that records when.
 //! 2. The node's [`Gate`] clears it for sending, if [`admission`] permits that and no request of the
 //!    [`Waiters`] is in doubt.
-//! 3. [`decode`] checks that the node's response belongs to it, and the stamp turns that into a [`Reply`].
+//! 3. [`decode`] checks that the node's response belongs to it, and [`Sent`] turns that into a [`Reply`].
 //! 4. The `LeaseState` records the reply in its [`votes`], and derives its validity and token from them.
 
 pub(crate) mod tally;
@@ -23,8 +23,8 @@ pub(crate) mod admission;
 mod tests;
 
 pub(crate) use self::{
-    gate::{AdmittedId, Cleared, Gate, MarkerId, Permission},
+    gate::{AdmittedId, Cleared, Gate, MarkerId, Permission, Sent},
     lease::{IfHeld, LeasePhase, LeaseState},
-    request::{HeldVote, Reply, Request, Stamp},
+    request::{Ended, Reply, Request},
     waiters::Waiters,
 };

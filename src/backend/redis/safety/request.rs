@@ -1,37 +1,106 @@
 //! A request for one node, and the reply that answers it.
 //!
-//! A request's [`Stamp`] travels with it and returns in its [`Reply`]. A reply therefore cannot be
-//! credited to another owner, node or request, however late it arrives.
+//! A request's [`Stamp`] travels with its operation and returns in its [`Reply`]. Code outside this
+//! module cannot separate the two, and can only turn a stamp into a failure. A reply therefore cannot
+//! be credited to another owner, node or request, however late it arrives.
 
 use std::time::Duration;
 
 use crate::{
     backend::redis::protocol::Operation,
     runtime::Moment,
-    types::{FencingToken, Outcome, OwnerId},
+    types::{FencingToken, Key, NodeFailure, Outcome, OwnerId, TicketId},
 };
 
 /// An operation for the node that the stamp names.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Request {
-    pub(crate) operation: Operation,
-    pub(crate) stamp: Stamp,
+    pub(super) operation: Operation,
+    pub(super) stamp: Stamp,
     /// The vote that the operation continues, if it is an extension.
-    pub(crate) vote: Option<HeldVote>,
+    pub(super) vote: Option<HeldVote>,
+}
+
+impl Request {
+    /// Returns a request that no lease records, such as a read. Returns `None` for an operation on
+    /// a lock, which only its lease may request.
+    pub(crate) fn unrecorded(node: usize, operation: Operation) -> Option<Self> {
+        let stamp = Stamp::unrecorded(node);
+        operation.owner().is_none().then_some(Self { operation, stamp, vote: None })
+    }
+
+    pub(crate) fn operation(&self) -> &Operation {
+        &self.operation
+    }
+
+    /// Returns the node's index.
+    pub(crate) fn node(&self) -> usize {
+        self.stamp.node
+    }
+
+    /// Returns the end of the vote that this request continues, if it is an extension.
+    pub(crate) fn vote_until(&self) -> Option<Moment> {
+        self.vote.map(|vote| vote.until)
+    }
+
+    pub(crate) fn fail(&self, failure: NodeFailure) -> Reply {
+        self.stamp.fail(failure)
+    }
+
+    /// Returns the request for a node whose marker has the lineage `current`.
+    ///
+    /// A node with another lineage may have restored a used ticket from a snapshot, so it must not
+    /// resume this one. But failing here could reject a valid ticket, because `current` may be
+    /// outdated. The request therefore names a ticket that was never issued, so that the node only
+    /// checks the marker ID that accompanies it:
+    ///
+    /// - If that ID is outdated, the node refuses the request, and the driver reads the new lineage.
+    /// - If it is current, the node reports the ticket as missing, which is then the right answer.
+    pub(crate) fn for_lineage(&self, current: Option<u64>) -> Self {
+        let mut request = self.clone();
+        if let Operation::Resume { owner, epoch: lineage, .. } = &mut request.operation {
+            if current != Some(*lineage) {
+                let TicketId(issued) = TicketId::of(*owner);
+                *owner = TicketId(!issued).attempt(*owner);
+            }
+        }
+        request
+    }
 }
 
 /// A vote that counted when its extension was requested.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct HeldVote {
+pub(super) struct HeldVote {
     pub(super) until: Moment,
     /// The fencing counter's TTL in milliseconds, or 0 for an unfenced lock.
     pub(super) idle_ms: u64,
     pub(super) token: FencingToken,
 }
 
-impl HeldVote {
-    pub(crate) fn until(self) -> Moment {
-        self.until
+/// Shows that an owner relies on none of its keys. A driver releases no key without it.
+#[derive(Clone, Debug)]
+pub(crate) struct Ended {
+    pub(super) key: Key,
+    pub(super) owner: OwnerId,
+}
+
+impl Ended {
+    /// Ends a detached lock, which has no holder.
+    pub(crate) fn ticket(key: Key, id: TicketId) -> Self {
+        Self { key, owner: id.owner() }
+    }
+
+    /// Ends an attempt without its lease. The client must have stopped granting locks.
+    pub(crate) fn by_shutdown(key: Key, owner: OwnerId) -> Self {
+        Self { key, owner }
+    }
+
+    pub(crate) fn key(&self) -> &Key {
+        &self.key
+    }
+
+    pub(crate) fn owner(&self) -> OwnerId {
+        self.owner
     }
 }
 
@@ -62,22 +131,20 @@ pub(super) enum Purpose {
 
 impl Stamp {
     /// Returns the stamp of a request that no lease records, such as a release or a read.
-    pub(crate) fn unrecorded(node: usize) -> Self {
+    pub(super) fn unrecorded(node: usize) -> Self {
         Self { owner: OwnerId::of_bits(0), node, sent: Moment::default(), purpose: Purpose::Other }
     }
 
-    /// Returns the node's index.
-    pub(crate) fn node(&self) -> usize {
-        self.node
+    pub(crate) fn fail(self, failure: NodeFailure) -> Reply {
+        self.reply(Err(failure))
     }
 
-    /// Returns the reply that consists of this outcome.
-    pub(crate) fn reply(self, outcome: Outcome) -> Reply {
+    pub(super) fn reply(self, outcome: Outcome) -> Reply {
         Reply { stamp: self, outcome, later: Duration::ZERO }
     }
 }
 
-/// The outcome of a request. Its receiver can neither change it nor reuse its stamp.
+/// The outcome of a request. Its receiver can only replace it with a failure.
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone))]
 pub(crate) struct Reply {
@@ -88,6 +155,16 @@ pub(crate) struct Reply {
 }
 
 impl Reply {
+    /// Returns a reply that no lease records, such as that to a release.
+    pub(crate) fn unrecorded(node: usize, outcome: Outcome) -> Self {
+        Stamp::unrecorded(node).reply(outcome)
+    }
+
+    /// Replaces the outcome with a failure.
+    pub(crate) fn fail(self, failure: NodeFailure) -> Self {
+        self.stamp.fail(failure)
+    }
+
     /// Returns the node's index.
     pub(crate) fn node(&self) -> usize {
         self.stamp.node
@@ -95,6 +172,10 @@ impl Reply {
 
     pub(crate) fn outcome(&self) -> &Outcome {
         &self.outcome
+    }
+
+    pub(crate) fn into_outcome(self) -> Outcome {
+        self.outcome
     }
 
     /// Returns a time before the request was sent.

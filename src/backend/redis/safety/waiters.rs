@@ -5,9 +5,9 @@
 //! owner has obtained a new vote, and give that vote away. The owner is then *in doubt*, and gets no
 //! vote from the node unless the old connection is known to be dead.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
-use super::request::{Reply, Stamp};
+use super::request::{Ended, Reply, Stamp};
 use crate::{
     backend::redis::{
         by_owner::ByOwner,
@@ -82,13 +82,13 @@ impl<T> Waiters<T> {
     }
 
     /// Removes and returns all waiters, because their connection can deliver no more hand-offs.
-    pub(crate) fn connection_lost(&mut self) -> Vec<T> {
+    pub(crate) fn connection_lost(&mut self) -> Vec<(T, Stamp)> {
         let mut removed = Vec::new();
         for (owner, waiting) in self.waiting.take_sorted() {
             if waiting.may_still_offer {
                 self.in_doubt.insert(owner);
             }
-            removed.push(waiting.reply_to);
+            removed.push((waiting.reply_to, waiting.stamp));
         }
         removed
     }
@@ -105,14 +105,16 @@ impl<T> Waiters<T> {
     }
 
     /// Discards the state of an owner that has been released, and so counts no more votes.
-    pub(crate) fn released(&mut self, owner: OwnerId) {
-        self.waiting.remove(owner);
-        self.in_doubt.remove(&owner);
+    pub(crate) fn released(&mut self, ended: &Ended) {
+        self.waiting.remove(ended.owner);
+        self.in_doubt.remove(&ended.owner);
     }
 
-    /// Returns the destination of an owner whose queue entry the node has confirmed.
-    pub(crate) fn queued(&self, owner: OwnerId) -> Option<&T> {
-        let waiting = self.waiting.get(&owner)?;
-        waiting.is_queued.then_some(&waiting.reply_to)
+    /// Returns a reply that reports no time left on the key, if the node has confirmed the owner's
+    /// queue entry. The owner then repeats its request.
+    pub(crate) fn wake(&self, owner: OwnerId) -> Option<(&T, Reply)> {
+        let waiting = self.waiting.get(&owner).filter(|waiting| waiting.is_queued)?;
+        let queued = Answer::Queued { remaining: Some(Duration::ZERO) };
+        Some((&waiting.reply_to, waiting.stamp.reply(Ok(queued))))
     }
 }

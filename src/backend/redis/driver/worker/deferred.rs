@@ -46,19 +46,19 @@ impl<N: Node> Worker<N> {
         let lock = request.key();
         let after = request.timeout;
         tracing::debug!(node = %self.node.name(), lock, ?after, "request timed out in the client");
-        request.answer(Err(NodeFailure::Timeout { after }));
+        request.fail(NodeFailure::Timeout { after });
     }
 
     pub(super) fn fail_deferred(&mut self, failure: &NodeFailure) {
         for request in std::mem::take(&mut self.deferred) {
-            request.answer(Err(failure.clone()));
+            request.fail(failure.clone());
         }
     }
 
     /// Fails the deferred requests of an owner that has released its lock.
     pub(super) fn cancel_deferred(&mut self, owner: OwnerId) {
         for request in self.take_deferred(|request| request.has_owner(owner)) {
-            request.answer(LockRequest::CANCELLED);
+            request.fail(LockRequest::CANCELLED);
         }
     }
 

@@ -2,8 +2,6 @@
 //!
 //! A node's *marker* records its admission to vote. An *inspection* reads the marker and the server's state.
 
-use std::time::Duration;
-
 use super::{REPLY_TIMEOUT, Worker};
 use crate::{
     backend::redis::{
@@ -12,7 +10,7 @@ use crate::{
             in_flight::{Call, LockRequest},
         },
         protocol::{HandedOver, Node, Operation},
-        safety::Cleared,
+        safety::{Cleared, Reply},
     },
     runtime::due_after,
     types::{Answer, NodeFailure, Outcome, OwnerId},
@@ -20,15 +18,16 @@ use crate::{
 
 impl<N: Node> Worker<N> {
     /// Updates the node's state from the outcome, and then repeats or finishes the request.
-    pub(super) fn request_completed(&mut self, request: LockRequest, outcome: Outcome) {
-        let has_writability_changed = self.writability.answered(&request.operation, &outcome);
+    pub(super) fn request_completed(&mut self, request: LockRequest, reply: Reply) {
+        let outcome = reply.outcome();
+        let has_writability_changed = self.writability.answered(request.operation(), outcome);
         if has_writability_changed {
             // The node has started or stopped refusing writes. Publish that first, because the caller may
             // read the state as soon as it has the outcome.
             self.publish_state();
         }
 
-        if let Err(failure) = &outcome {
+        if let Err(failure) = outcome {
             let lock = request.key();
             tracing::trace!(node = %self.node.name(), lock, cause = %failure, "request failed");
 
@@ -46,7 +45,7 @@ impl<N: Node> Worker<N> {
         // A renewal that finds no key needs the node's marker to distinguish a deletion from data loss. If
         // the marker is unknown, inspect the node and repeat the renewal once.
         if let Connection::Open { link, .. } = &self.connection {
-            if outcome == Ok(Answer::Missing) && self.needs_recheck(&request) {
+            if *outcome == Ok(Answer::Missing) && self.needs_recheck(&request) {
                 self.admission.inspect(link, REPLY_TIMEOUT);
                 let request = LockRequest { is_rechecked: true, ..request };
                 return self.defer(request, "the key is missing, and the marker is unknown");
@@ -54,14 +53,14 @@ impl<N: Node> Worker<N> {
         }
 
         // If a quarantined node has lost the holder's key, send a refill, which sets the key again.
-        if let Some(refill) = self.reclaim(&request, &outcome) {
+        if let Some(refill) = self.reclaim(&request, outcome) {
             let lock = request.key();
             tracing::debug!(node = %self.node.name(), lock, "reclaiming a key on a quarantined node");
-            // `request.operation` remains the renewal, so a retry only refills if `reclaim` allows it again.
+            // `request` remains the renewal, so a retry only refills if `reclaim` allows it again.
             return self.send(Call::LockRequest(request.into()), refill);
         }
 
-        self.finish_request(request, outcome);
+        self.finish_request(request, reply);
     }
 
     /// Starts an inspection if the failure suggests that the node has changed since the last one.
@@ -105,7 +104,7 @@ impl<N: Node> Worker<N> {
     /// ID, as after a rejected inspection, the driver cannot tell a deleted key from one to reclaim.
     fn needs_recheck(&self, request: &LockRequest) -> bool {
         let knows_marker = request.marker_id.is_some() && self.admission.gate.marker_id().is_some();
-        request.vote.is_some()
+        request.is_extension()
             && !knows_marker
             && !request.is_rechecked
             && !self.is_superseded(request)
@@ -113,9 +112,8 @@ impl<N: Node> Worker<N> {
 
     /// Returns the refill that restores a lost key, if this outcome of an extension allows one.
     fn reclaim(&mut self, request: &LockRequest, outcome: &Outcome) -> Option<Cleared> {
-        let vote = request.vote?;
-        let owner = request.operation.owner()?;
-        if !matches!(outcome, Ok(Answer::Done | Answer::Missing)) {
+        let owner = request.operation().owner()?;
+        if !request.is_extension() || !matches!(outcome, Ok(Answer::Done | Answer::Missing)) {
             return None;
         }
         if self.lifecycle.is_draining() || self.is_superseded(request) {
@@ -129,14 +127,14 @@ impl<N: Node> Worker<N> {
         }
 
         let marker_id = request.marker_id.as_ref()?;
-        self.admission.gate.reclaim(&request.operation, marker_id, vote, self.admission.now())
+        self.admission.gate.reclaim(&request.inner, marker_id, self.admission.now())
     }
 
     /// Records and delivers the final outcome of a request.
-    fn finish_request(&mut self, request: LockRequest, mut outcome: Outcome) {
-        if let Err(NodeFailure::Timeout { after }) = &mut outcome {
+    fn finish_request(&mut self, request: LockRequest, mut reply: Reply) {
+        if let Err(NodeFailure::Timeout { .. }) = reply.outcome() {
             // Report the timeout that the caller configured.
-            *after = request.timeout;
+            reply = reply.fail(NodeFailure::Timeout { after: request.timeout });
             // Both branches probe the node, but only a long timeout marks it as unresponsive.
             if request.timeout >= self.common.unresponsive_after {
                 self.suspect("a request timed out");
@@ -144,10 +142,11 @@ impl<N: Node> Worker<N> {
                 self.probe_quietly();
             }
         }
+        let outcome = reply.outcome();
 
         // Record whether a waiter is now in the node's queue. `number` is its request's sequence number.
-        if let Some((owner, number)) = request.operation.waiter() {
-            self.waiters.replied(owner, number, &outcome);
+        if let Some((owner, number)) = request.operation().waiter() {
+            self.waiters.replied(owner, number, outcome);
         }
         if matches!(
             outcome,
@@ -160,13 +159,13 @@ impl<N: Node> Worker<N> {
 
         // With Sentinel or Cluster, a success only counts once the server's peers confirm that it is still
         // the master.
-        if needs_confirmation(&request.operation, &outcome) {
+        if needs_confirmation(request.operation(), outcome) {
             let LockRequest { deadline, timeout, .. } = request;
             self.confirmations.deliver(&self.connection, deadline, timeout, |confirmed| {
-                request.answer(confirmed.and(outcome));
+                request.answer(if_confirmed(reply, confirmed));
             });
         } else {
-            request.answer(outcome);
+            request.answer(reply);
         }
     }
 
@@ -178,10 +177,7 @@ impl<N: Node> Worker<N> {
         let hand_off = self.waiters.handed_over(lock, self.admission.now(), self.common.drift);
         let Some((reply_to, reply)) = hand_off else { return };
 
-        let notify = |confirmed| match confirmed {
-            Ok(()) => reply_to.deliver(reply),
-            Err(failure) => reply_to.send(Err(failure)),
-        };
+        let notify = |confirmed| reply_to.deliver(if_confirmed(reply, confirmed));
         let deadline = due_after(REPLY_TIMEOUT);
         self.confirmations.deliver(&self.connection, deadline, REPLY_TIMEOUT, notify);
     }
@@ -189,9 +185,17 @@ impl<N: Node> Worker<N> {
     /// Reports that the key has no time left, so that the owner repeats its request. A request that
     /// is still in flight needs no repetition.
     fn wake(&self, owner: OwnerId) {
-        if let Some(reply_to) = self.waiters.queued(owner) {
-            reply_to.clone().send(Ok(Answer::Queued { remaining: Some(Duration::ZERO) }));
+        if let Some((reply_to, reply)) = self.waiters.wake(owner) {
+            reply_to.clone().deliver(reply);
         }
+    }
+}
+
+/// Returns the reply, or the failure to confirm that its server is still the master.
+fn if_confirmed(reply: Reply, confirmed: Result<(), NodeFailure>) -> Reply {
+    match confirmed {
+        Ok(()) => reply,
+        Err(failure) => reply.fail(failure),
     }
 }
 

@@ -15,7 +15,6 @@ use crate::{
                 in_flight::{Call, Limits},
             },
             protocol::Node,
-            safety::Cleared,
         },
     },
     runtime::due_after,
@@ -25,10 +24,10 @@ use crate::{
 impl<N: Node> Worker<N> {
     /// Discards the owner's state on this node, and queues its release.
     pub(super) fn release(&mut self, release: Release, reply_to: Option<ReplyTo>) {
-        let owner = release.owner;
+        let owner = release.ended.owner();
         self.cancel_deferred(owner);
-        self.waiters.released(owner);
-        self.admission.gate.released(owner);
+        self.waiters.released(&release.ended);
+        self.admission.gate.released(&release.ended);
 
         // A caller's timeout leaves no time for the window to grow.
         let is_awaited = release.is_awaited;
@@ -106,14 +105,14 @@ impl<N: Node> Worker<N> {
     pub(super) fn send_release(&mut self, owner: OwnerId) {
         let Some(release) = self.pending_releases.get(owner) else { return };
         let limits = limits(self.common.release_timeout);
-        let key = release.key.clone();
 
         // An undo becomes a plain release once the detached lock would have expired.
         let keep_ms = match release.undo_until {
             Some(until) => millis(until.since(self.admission.now())),
             None => 0,
         };
-        self.send(Call::Release { owner, limits }, Cleared::release(key, owner, keep_ms));
+        let cleared = self.admission.gate.release(release.ended.clone(), keep_ms);
+        self.send(Call::Release { owner, limits }, cleared);
     }
 
     /// Completes the release, or keeps it pending if it may not have run.
@@ -150,7 +149,7 @@ impl<N: Node> Worker<N> {
             // leaves the lock free for them.
             Ok(Answer::PassedOn) => {
                 if let Some(release) = self.pending_releases.get(owner) {
-                    self.common.legacy_yield.note(&release.key);
+                    self.common.legacy_yield.note(release.key());
                 }
                 self.pending_releases.settle(owner, outcome);
             }
@@ -161,7 +160,7 @@ impl<N: Node> Worker<N> {
 
     fn log_pending_release(&self, owner: OwnerId, cause: &NodeFailure) {
         let Some(release) = self.pending_releases.get(owner) else { return };
-        let lock = release.key.as_str();
+        let lock = release.key().as_str();
         tracing::debug!(node = %self.node.name(), lock, %cause, "release stays pending");
     }
 }

@@ -7,8 +7,9 @@ use crate::{
     backend::redis::{
         driver::in_flight::{Call, CallEnd, LockRequest},
         protocol::Node,
+        safety::Reply,
     },
-    types::{ErrorCode, NodeFailure, Outcome},
+    types::{ErrorCode, NodeFailure},
 };
 
 impl<N: Node> Worker<N> {
@@ -17,7 +18,7 @@ impl<N: Node> Worker<N> {
         let mut next = Some((call, end));
         while let Some((call, end)) = next {
             match end {
-                CallEnd::Outcome(outcome) => self.answered(call, outcome),
+                CallEnd::Reply(reply) => self.answered(call, reply),
                 CallEnd::BatchRefused => self.resend(call),
             }
             next = self.calls.next_received();
@@ -27,9 +28,9 @@ impl<N: Node> Worker<N> {
 
     /// Handles the outcome of a call: completes the call, and replaces the connection if the outcome shows
     /// that it is unusable.
-    pub(super) fn answered(&mut self, call: Call, outcome: Outcome) {
+    pub(super) fn answered(&mut self, call: Call, reply: Reply) {
         // 1. Update the connection. `lose_link` closes it and starts reconnecting.
-        match &outcome {
+        match reply.outcome() {
             // The connection works, so reset the reconnection backoff.
             Ok(_) => self.failures = 0,
             Err(NodeFailure::Disconnected { cause }) => self.lose_link(&cause.clone()),
@@ -44,12 +45,12 @@ impl<N: Node> Worker<N> {
 
         // 2. Complete the call. If a release or probe has timed out, `retire_link` reconnects, but can keep
         //    the old connection open for late replies to renewals.
-        let timed_out = matches!(outcome, Err(NodeFailure::Timeout { .. }));
+        let timed_out = matches!(reply.outcome(), Err(NodeFailure::Timeout { .. }));
         match call {
-            Call::LockRequest(request) => self.request_completed(*request, outcome),
+            Call::LockRequest(request) => self.request_completed(*request, reply),
             Call::Release { owner, limits } => {
                 self.adapt_release_window(owner, limits);
-                self.release_answered(owner, outcome);
+                self.release_answered(owner, reply.into_outcome());
                 if timed_out {
                     self.retire_link();
                 }
@@ -69,7 +70,7 @@ impl<N: Node> Worker<N> {
         match call {
             // The request would execute after the call that superseded it.
             Call::LockRequest(request) if self.is_superseded(&request) => {
-                request.answer(LockRequest::CANCELLED);
+                request.fail(LockRequest::CANCELLED);
             }
             Call::LockRequest(request) => self.request(*request),
             Call::Release { owner, .. } => self.send_release(owner),
@@ -80,7 +81,8 @@ impl<N: Node> Worker<N> {
     /// Fails the calls that have timed out. Their late replies are ignored.
     pub(super) fn end_calls(&mut self) {
         for call in self.calls.end(Instant::now()) {
-            self.answered(call, Err(NodeFailure::Timeout { after: REPLY_TIMEOUT }));
+            let timeout = Err(NodeFailure::Timeout { after: REPLY_TIMEOUT });
+            self.answered(call, Reply::unrecorded(self.admission.gate.node(), timeout));
         }
         self.publish_state();
     }
@@ -93,7 +95,7 @@ impl<N: Node> Worker<N> {
                 Call::LockRequest(request)
                     if self.is_superseded(&request) || !request.may_run_twice() =>
                 {
-                    request.answer(Err(failure.clone()));
+                    request.fail(failure.clone());
                 }
                 Call::LockRequest(request) => {
                     let request = LockRequest { may_have_run: true, ..*request };

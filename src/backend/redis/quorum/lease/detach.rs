@@ -5,9 +5,11 @@ use std::time::Duration;
 use super::Lease;
 use crate::{
     backend::redis::{
-        protocol::Operation,
         quorum::{Quorum, acquiring::ALL_NODES, round::Round},
-        safety::tally::{Ownership, Tally},
+        safety::{
+            Reply, Request,
+            tally::{Ownership, Tally},
+        },
     },
     runtime::Moment,
     types::{
@@ -51,21 +53,19 @@ impl Drop for Cleanup<'_> {
 /// The votes that a lease had when it ended.
 struct FinalVotes<'a> {
     quorum: &'a Quorum,
-    owner: OwnerId,
     /// When each node's vote expires.
     until: Vec<Moment>,
 }
 
 impl FinalVotes<'_> {
-    /// A key that is not a counted vote may have arrived after another client held the lock.
     fn is_counted(&self, index: usize) -> bool {
         self.until.get(index).is_some_and(|until| self.quorum.clock.now() < *until)
     }
 
-    /// Sends the swap to the nodes whose vote counts.
-    fn swap(&self, key: &Key, id: TicketId, keep_for: Duration, timeout: Duration) -> Round {
-        let initial = self.quorum.drivers.iter().enumerate().map(|(index, driver)| {
-            if self.is_counted(index) {
+    /// Sends the swaps, of which there is one for each node whose vote counts.
+    fn swap(&self, mut swaps: Vec<Option<Request>>, timeout: Duration) -> Round {
+        let initial = self.quorum.drivers.iter().zip(&swaps).map(|(driver, swap)| {
+            if swap.is_some() {
                 return NodeOutcome::Pending;
             }
             let failure = driver.view().status().state.grant_failure();
@@ -73,15 +73,8 @@ impl FinalVotes<'_> {
         });
 
         Round::start(initial.collect(), |reply_to| {
-            if let Some(driver) = self.quorum.drivers.get(reply_to.index()) {
-                let swap = Operation::Detach {
-                    key: key.clone(),
-                    owner: self.owner,
-                    ticket: id.owner(),
-                    keep_ms: millis(keep_for),
-                    epoch: 0,
-                };
-                driver.request(swap, timeout, reply_to);
+            if let Some(swap) = swaps.get_mut(reply_to.index()).and_then(Option::take) {
+                self.quorum.submit(swap, timeout, reply_to);
             }
         })
     }
@@ -118,14 +111,15 @@ impl Lease {
         let id = TicketId::new(OwnerId::of_bits(quorum.random.bits()));
         let expires_ms = quorum.registry.server_unix_ms().saturating_add(millis(keep_for));
         let votes = self.end_for_detach(&quorum)?;
+        let swaps = self.request_swaps(id, keep_for);
 
         // From here on, a shutdown, failure or cancellation releases the detached lock. Dropping `cleanup`
         // does so on the nodes that receive the swap: those with an unexpired vote for this lease.
         quorum.acquiring.insert(id.owner(), key, ALL_NODES, None);
-        let must_release = (0..quorum.drivers.len()).map(|index| votes.is_counted(index)).collect();
+        let must_release = swaps.iter().map(Option::is_some).collect();
         let mut cleanup = Cleanup { lease: self, key, id, must_release };
 
-        let mut round = votes.swap(key, id, keep_for, self.params.node_timeout);
+        let mut round = votes.swap(swaps, self.params.node_timeout);
         round.decided(self.params.node_timeout, all_replied).await;
 
         let outcomes = round.outcomes();
@@ -153,20 +147,26 @@ impl Lease {
         state.claim.votes.process_replies();
         let votes = state.lease().votes();
         let until = (0..quorum.drivers.len()).map(|index| votes.until(index)).collect();
-        Ok(FinalVotes { quorum, owner: state.claim.owner(), until })
+        Ok(FinalVotes { quorum, until })
+    }
+
+    /// Returns the swap for each node, if its vote counts.
+    fn request_swaps(&self, id: TicketId, keep_for: Duration) -> Vec<Option<Request>> {
+        let state = self.state();
+        let now = state.claim.now();
+        let swap = |node| state.lease().request_detachment(node, id, keep_for, now);
+        (0..state.claim.votes.len()).map(swap).collect()
     }
 
     /// Renews the key on every node that replies in time, so that the ticket can list them all.
     async fn gather_votes(&self) -> Option<Ownership> {
         let (mut round, _) = self.start_extension(&self.params)?;
-        let node_timeout = self.params.node_timeout;
 
-        // Record a quorum's replies first, because their votes may expire while a slow node is awaited.
-        self.await_extension(&mut round, node_timeout).await;
-        round.decided(node_timeout, all_replied).await;
-        let verdict = self.await_extension(&mut round, node_timeout).await;
+        // Replies are recorded on arrival, because their votes may expire while a slow node is awaited.
+        let record = |reply: &Reply| self.state().record_renewal(reply);
+        round.decided_with(self.params.node_timeout, record, all_replied).await;
         self.note_extension(&mut round);
-        Some(verdict)
+        self.ownership(round.outcomes())
     }
 }
 

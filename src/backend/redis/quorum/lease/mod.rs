@@ -396,24 +396,21 @@ impl Lease {
 
     /// Records the replies to an extension until they decide its round.
     async fn await_extension(&self, round: &mut Round, node_timeout: Duration) -> Ownership {
-        let decide = |outcomes: &[NodeOutcome]| {
-            ownership::after_renewal(outcomes, |node| self.is_rejoining(node))
-        };
+        let record = |reply: &Reply| self.state().record_renewal(reply);
+        let decide = |outcomes: &[NodeOutcome]| self.ownership(outcomes);
+        round.decided_with(node_timeout, record, decide).await.unwrap_or(Ownership::Unknown)
+    }
 
-        loop {
-            round.decided(node_timeout, decide).await;
-            // Recording can turn a confirmation into a timeout, which reopens the round.
-            let outcomes = round.revise(|reply| self.state().record_renewal(reply));
-            if let Some(verdict) = decide(outcomes) {
-                return verdict;
-            }
-        }
+    /// Returns what the outcomes of a renewal prove, or `None` if that depends on further replies.
+    fn ownership(&self, outcomes: &[NodeOutcome]) -> Option<Ownership> {
+        ownership::after_renewal(outcomes, |node| self.is_rejoining(node))
     }
 
     /// Notes the final outcomes of an extension, for the log and the release.
     fn note_extension(&self, round: &mut Round) {
         let mut state = self.state();
-        for (index, outcome) in round.outcomes().iter().enumerate() {
+        let outcomes = round.outcomes_with(|reply| state.record_renewal(reply));
+        for (index, outcome) in outcomes.iter().enumerate() {
             state.note_renewal(index, outcome);
         }
     }

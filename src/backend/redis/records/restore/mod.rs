@@ -389,7 +389,7 @@ impl Restorer {
         let write =
             Operation::Remember { key, text: transfer.encode(stage), ttl_ms: millis(PROGRESS_TTL) };
         if let Some(driver) = self.quorum.drivers.get(index) {
-            driver.request(write, REQUEST_TIMEOUT, ReplyTo::new(&Arc::default(), 0, index));
+            driver.execute(write, REQUEST_TIMEOUT, ReplyTo::new(&Arc::default(), 0, index));
         }
     }
 }

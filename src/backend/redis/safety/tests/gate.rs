@@ -13,9 +13,7 @@ fn extend(ttl_ms: u64) -> Operation {
 }
 
 fn clear(gate: &Gate, operation: Operation, run_id: &str) -> Option<Cleared> {
-    let vote = (!operation.is_grant()).then(|| HeldVote::unfenced(at(2)));
-    let request = Request { operation, stamp: Stamp::unrecorded(0), vote };
-    gate.clear(request, run_id, &mut Waiters::new(), &())
+    gate.clear(Request::unchecked(operation, at(2)), run_id, &mut Waiters::new(), &())
 }
 
 #[test]
@@ -63,7 +61,7 @@ fn operation_is_only_batched_under_its_own_marker_id() {
 #[test]
 fn only_an_unexpired_vote_is_reclaimed_once_per_quarantine() {
     let allows = |gate: &Gate, sent_with, now| {
-        gate.reclaim(&extend(1), &sent_with, HeldVote::unfenced(at(2)), at(now)).is_some()
+        gate.reclaim(&Request::unchecked(extend(1), at(2)), &sent_with, at(now)).is_some()
     };
     let mut gate = gate(Some(waiting("first")));
     assert!(allows(&gate, waiting("first"), 1));
@@ -75,4 +73,23 @@ fn only_an_unexpired_vote_is_reclaimed_once_per_quarantine() {
     assert!(allows(&gate, waiting("second"), 1) && !allows(&gate, waiting("first"), 1));
     gate.update(Some(permission(Some(admitted("second")))));
     assert!(!allows(&gate, admitted("second"), 1));
+}
+
+#[test]
+fn request_is_only_sent_to_its_own_node() {
+    let gate = gate(Some(admitted("a")));
+    let is_cleared = |node| {
+        let request = unfenced(3).request_vote(node, IfHeld::Refuse, &params(10), at(1)).unwrap();
+        gate.clear(request, RUN_ID, &mut Waiters::new(), &()).is_some()
+    };
+    assert_eq!([0, 1].map(is_cleared), [true, false]);
+}
+
+#[test]
+fn only_a_lease_requests_an_operation_on_its_lock() {
+    let release = Operation::Release { key: Key::new("k"), owner: OWNER };
+    for operation in [acquire(1), extend(1), release] {
+        assert!(Request::unrecorded(0, operation).is_none());
+    }
+    assert!(Request::unrecorded(0, Operation::Exists { keys: [Key::new("k")].into() }).is_some());
 }

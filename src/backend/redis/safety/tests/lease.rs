@@ -1,7 +1,7 @@
 //! Unless a test says otherwise, a lock has three nodes and a TTL of 10 s.
 
 use super::*;
-use crate::types::{NodeFailure, Outcome};
+use crate::types::{NodeFailure, TicketId};
 
 const DONE: Outcome = Ok(Answer::Done);
 const TIMEOUT: Outcome = Err(NodeFailure::Timeout { after: Duration::ZERO });
@@ -241,7 +241,7 @@ fn expired_lease_stays_expired() {
 #[test]
 fn ended_lease_is_neither_valid_nor_renewed() {
     let detach = |lease: &mut LeaseState| assert!(lease.start_detaching(at(2)));
-    let ends: [fn(&mut LeaseState); 3] = [LeaseState::lose, LeaseState::release, detach];
+    let ends: [fn(&mut LeaseState); 3] = [LeaseState::lose, |lease| drop(lease.release()), detach];
     for end in ends {
         let mut lease = held();
         end(&mut lease);
@@ -249,6 +249,20 @@ fn ended_lease_is_neither_valid_nor_renewed() {
         assert_eq!(lease.remaining(at(2)), Duration::ZERO);
         assert!(lease.request_renewal(0, &params(10), at(2)).is_none());
     }
+}
+
+#[test]
+fn only_the_counted_votes_of_an_ended_lease_are_detached() {
+    let swaps = |lease: &LeaseState, node, now| {
+        lease.request_detachment(node, TicketId::of(OWNER), Duration::MAX, at(now)).is_some()
+    };
+    let mut lease = held();
+    assert!(!swaps(&lease, 0, 2), "the holder still relies on the key");
+
+    assert!(lease.start_detaching(at(2)));
+    assert!(swaps(&lease, 0, 10));
+    assert!(!swaps(&lease, 0, 11), "the vote has expired");
+    assert!(!swaps(&lease, 2, 2), "node 2 has not voted");
 }
 
 #[test]
@@ -263,7 +277,7 @@ fn lock_is_held_only_once_a_majority_stores_the_largest_token() {
     let [Request { operation: Operation::Raise { token, .. }, stamp, .. }] = raises[..] else {
         panic!("{raises:?}")
     };
-    assert_eq!((stamp.node(), token.get()), (1, 7));
+    assert_eq!((stamp.node, token.get()), (1, 7));
     for outcome in [TIMEOUT, Ok(Answer::Missing)] {
         lease.record_raise(&stamp.reply(outcome));
         assert_eq!(grant(&mut lease, 1), None);

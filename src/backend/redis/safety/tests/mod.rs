@@ -11,11 +11,16 @@ mod waiters;
 
 use std::time::Duration;
 
-use super::*;
+use super::{
+    request::{HeldVote, Stamp},
+    *,
+};
 use crate::{
     backend::redis::protocol::{FleetKeys, Marker, Operation},
     runtime::Moment,
-    types::{Answer, ClockDrift, Defaults, FencingToken, Key, LockOptions, LockParams, OwnerId},
+    types::{
+        Answer, ClockDrift, Defaults, FencingToken, Key, LockOptions, LockParams, Outcome, OwnerId,
+    },
 };
 
 const RUN_ID: &str = "process";
@@ -50,7 +55,7 @@ fn permission(marker_id: Option<MarkerId>) -> Permission {
 }
 
 fn gate(marker_id: Option<MarkerId>) -> Gate {
-    let mut gate = Gate::default();
+    let mut gate = Gate::new(0);
     gate.update(Some(permission(marker_id)));
     gate
 }
@@ -63,12 +68,19 @@ impl AdmittedId {
 
 impl Cleared {
     pub(crate) fn unchecked(operation: Operation, marker_id: Option<MarkerId>) -> Self {
-        Self { operation, marker_id }
+        Self { operation, stamp: Stamp::unrecorded(0), marker_id }
     }
 }
 
-impl HeldVote {
-    pub(crate) fn unfenced(until: Moment) -> Self {
-        Self { until, idle_ms: 0, token: FencingToken::new(0) }
+impl Request {
+    /// Returns a request for node 0. An extension continues a vote that counts `until` then.
+    pub(crate) fn unchecked(operation: Operation, until: Moment) -> Self {
+        let vote = HeldVote { until, idle_ms: 0, token: FencingToken::new(0) };
+        let vote = matches!(operation, Operation::Extend { .. }).then_some(vote);
+        Self { operation, stamp: Stamp::unrecorded(0), vote }
+    }
+
+    pub(crate) fn answered(&self, outcome: Outcome) -> Reply {
+        self.stamp.reply(outcome)
     }
 }

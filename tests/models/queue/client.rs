@@ -85,10 +85,11 @@ impl State {
                     Response::Queued => Ok(Answer::Queued { remaining: None }),
                     Response::NotAdmitted => Err(NodeFailure::NotAdmitted { why: String::new() }),
                 };
-                self.waiters.replied(OWNER, number.into(), &outcome);
+                let reply = self.stamps[usize::from(number) - 1].reply(outcome);
+                self.waiters.replied(&reply);
                 // Only a grant can make the client count a vote.
                 if response == Response::Granted {
-                    self.inbox.push(self.stamps[usize::from(number) - 1].reply(outcome));
+                    self.inbox.push(reply);
                 }
             }
             Event::HandOff { number, waited, now } => {

@@ -7,14 +7,14 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::request::{Ended, Reply, Stamp};
+use super::request::{Ended, Purpose, Reply, Stamp};
 use crate::{
     backend::redis::{
         by_owner::ByOwner,
         protocol::{HandedOver, Operation},
     },
     runtime::Moment,
-    types::{Answer, ClockDrift, NodeFailure, Outcome, OwnerId},
+    types::{Answer, ClockDrift, NodeFailure, OwnerId},
 };
 
 /// A waiter's latest request on the current connection.
@@ -48,8 +48,10 @@ impl<T> Waiters<T> {
         self.waiting.insert(owner, waiting);
     }
 
-    /// Records the outcome of a request, unless the owner has sent a later one.
-    pub(crate) fn replied(&mut self, owner: OwnerId, number: u32, outcome: &Outcome) {
+    /// Records the reply to a waiter's request, unless the owner has sent a later one.
+    pub(crate) fn replied(&mut self, reply: &Reply) {
+        let Reply { stamp, outcome, .. } = reply;
+        let Stamp { owner, purpose: Purpose::Vote { number, .. }, .. } = *stamp else { return };
         let latest = self.waiting.get_mut(&owner);
         let Some(latest) = latest.filter(|latest| latest.number == number) else { return };
         latest.is_queued = matches!(outcome, Ok(Answer::Queued { .. }));

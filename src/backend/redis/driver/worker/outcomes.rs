@@ -144,9 +144,8 @@ impl<N: Node> Worker<N> {
         }
         let outcome = reply.outcome();
 
-        // Record whether a waiter is now in the node's queue. `number` is its request's sequence number.
-        if let Some((owner, number)) = request.operation().waiter() {
-            self.waiters.replied(owner, number, outcome);
+        if request.operation().waiter().is_some() {
+            self.waiters.replied(&reply);
         }
         if matches!(
             outcome,

@@ -5,12 +5,13 @@ use crate::{backend::redis::protocol::HandedOver, types::NodeFailure};
 struct Waiter {
     lease: LeaseState,
     waiters: Waiters<()>,
+    stamps: Vec<Stamp>,
 }
 
 impl Waiter {
     /// Creates a waiter that has sent this many requests at 1 s.
     fn after_requests(count: u32) -> Self {
-        let mut waiter = Self { lease: unfenced(1), waiters: Waiters::new() };
+        let mut waiter = Self { lease: unfenced(1), waiters: Waiters::new(), stamps: Vec::new() };
         for _ in 0..count {
             assert!(waiter.request());
         }
@@ -20,6 +21,7 @@ impl Waiter {
     /// Returns whether the request may be sent.
     fn request(&mut self) -> bool {
         let request = self.lease.request_vote(0, IfHeld::Queue, &params(10), at(1)).unwrap();
+        self.stamps.push(request.stamp);
         gate(Some(admitted("a"))).clear(request, RUN_ID, &mut self.waiters, &()).is_some()
     }
 
@@ -59,7 +61,7 @@ fn owner_gets_no_vote_while_a_lost_request_could_offer_it() {
     ] {
         let mut waiter = Waiter::after_requests(requests);
         if let Some((number, outcome)) = &reply {
-            waiter.waiters.replied(OWNER, *number, outcome);
+            waiter.waiters.replied(&waiter.stamps[number - 1].reply(outcome.clone()));
         }
         waiter.waiters.connection_lost();
         assert_eq!(waiter.request(), !is_in_doubt, "{requests}, {reply:?}");

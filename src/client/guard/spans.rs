@@ -30,6 +30,9 @@ impl AcquireSpan {
 
     /// The outcomes are those of the acquisition metric. An unfenced lock has no token.
     pub(in crate::client) fn end(mut self, result: Result<Option<FencingToken>, &AcquireError>) {
+        if self.span.is_disabled() {
+            return;
+        }
         self.outcome = match result {
             Ok(_) => "granted",
             Err(AcquireError::Contended(_)) => "held",
@@ -43,7 +46,9 @@ impl AcquireSpan {
 
 impl Drop for AcquireSpan {
     fn drop(&mut self) {
-        self.span.record("outcome", self.outcome);
+        if !self.span.is_disabled() {
+            self.span.record("outcome", self.outcome);
+        }
     }
 }
 

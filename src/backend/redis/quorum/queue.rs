@@ -52,13 +52,12 @@ pub(super) async fn queue<'q>(
     wait: Wait<'_, 'q>,
 ) -> Decision {
     let Wait { end, node_timeout, permit } = wait;
-    let waiting_params = &LockParams { node_timeout, ..*params };
     let mut schedule = RetrySchedule::new(params, claim.owner());
     let mut timer = Timer::default();
     let mut log = WaitLog::default();
     let key = claim.key().clone();
 
-    claim.send(0..claim.votes.len(), waiting_params, IfHeld::Queue);
+    queue_on(0..claim.votes.len(), claim, params, node_timeout);
     loop {
         // 1. Count the votes. A refusal decides nothing, because that node may hand its key over later.
         let tally = Tally::of(claim.votes.outcomes());
@@ -90,7 +89,7 @@ pub(super) async fn queue<'q>(
             latency = claim.votes.next(|| quorum.clock.now()) => {
                 schedule.answered_after(latency);
                 // A lost connection cannot deliver a hand-off, so queue again on those nodes.
-                claim.send(disconnected_nodes(&claim.votes), waiting_params, IfHeld::Queue);
+                queue_on(disconnected_nodes(&claim.votes), claim, params, node_timeout);
             }
             () = retry_ready => {
                 // Also stop if the client has closed, because its drivers may never reply.
@@ -98,7 +97,7 @@ pub(super) async fn queue<'q>(
                     break;
                 }
                 schedule.record_retry(targets);
-                claim.send(targets.indices(&claim.votes), waiting_params, IfHeld::Queue);
+                queue_on(targets.indices(&claim.votes), claim, params, node_timeout);
             }
         }
     }
@@ -109,6 +108,19 @@ pub(super) async fn queue<'q>(
     }
     send_last_request(claim, params);
     Box::pin(decide(claim, params.node_timeout)).await
+}
+
+/// Sends a waiting request to the nodes at `indices`.
+///
+/// The parameters are copied here, because a copy in [`queue`] would make the future of an attempt too
+/// large for the allocator's fast path.
+fn queue_on(
+    indices: impl IntoIterator<Item = usize>,
+    claim: &mut Claim,
+    params: &LockParams,
+    node_timeout: Duration,
+) {
+    claim.send(indices, &LockParams { node_timeout, ..*params }, IfHeld::Queue);
 }
 
 /// Whether the attempt should give way to the next, which has a new ID and the same queue position.

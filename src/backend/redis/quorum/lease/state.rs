@@ -12,8 +12,8 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) claim: Claim,
-    /// The replies to the release, until a caller awaits them. Boxed to keep held leases small.
-    pub(super) release_round: Option<Box<Round>>,
+    /// The replies to the release, until a caller awaits them.
+    pub(super) release_round: Option<Round>,
     /// Whether the replies that arrived after the grant have been processed.
     pub(super) is_settled: bool,
     /// The lease's time in the watchdog's schedule.
@@ -92,6 +92,6 @@ impl State {
         if self.lease().is_lost() {
             tracing::debug!(lock = self.claim.key().as_str(), "releasing the keys of a lost lock");
         }
-        self.release_round = Some(Box::new(self.claim.release()));
+        self.release_round = Some(self.claim.release());
     }
 }

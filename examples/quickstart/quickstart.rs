@@ -7,7 +7,7 @@ use std::{error::Error, process::ExitCode};
 
 use quorumlock::{ConnectError, FencedGuard, Locker, RunError};
 
-#[path = "support/masters.rs"]
+#[path = "../support/masters.rs"]
 mod masters;
 use masters::Masters;
 

@@ -98,20 +98,17 @@ async fn partition_a_holder() -> Result<(), String> {
     let takeover = async {
         let next = near.acquire("r").await.unwrap();
         assert!(guard.remaining().is_zero(), "two holders");
-        (next, cut.elapsed())
+        assert!(guard.is_lost(), "the loss must be reported before the next grant");
+        next
     };
-    let (notified, (next, acquired)) = tokio::join!(loss, takeover);
+    let (notified, next) = tokio::join!(loss, takeover);
     let error = far.try_acquire("other").await.unwrap_err();
     assert!(error.is_no_quorum() && error.to_string().contains("no reply within"), "{error}");
     assert_eq!(error.nodes().unwrap().failed(), 3, "{error}");
     proxies.iter().for_each(Proxy::pass);
     assert!(guard.release().await.unwrap_err().is_lost());
     next.release().await.unwrap();
-    if notified < acquired.min(MS(3_000)) {
-        Ok(())
-    } else {
-        Err(format!("notified after {notified:?}, acquired after {acquired:?}"))
-    }
+    if notified < MS(3_000) { Ok(()) } else { Err(format!("notified after {notified:?}")) }
 }
 
 /// Runs a client on its own thread, so that blocking the thread pauses the entire client.

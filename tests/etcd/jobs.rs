@@ -89,22 +89,32 @@ async fn job_does_not_start_if_the_ownership_check_fails() {
             (connect_by_proxy(&etcds).await, observer(&etcds).await);
         // Leaves time to delete the key between the grant and the read of the record.
         proxy.delay(MS(300));
-        let mut is_deleted = false;
+        let mut is_deleted_in_time = false;
         let delete = async {
-            wait_for_keys(&mut client, 1).await;
+            let mut before_grant = Instant::now();
+            loop {
+                let requested = Instant::now();
+                if !keys(&mut client).await.is_empty() {
+                    break;
+                }
+                before_grant = requested;
+                sleep(MS(10)).await;
+            }
             delete_key(&mut client).await;
-            is_deleted = true;
+            // The grant's reply and the read are each delayed.
+            is_deleted_in_time = before_grant.elapsed() < MS(600);
             pending().await
         };
         let result = tokio::select! {
             result = locker.once("r", HOUR, async |_| Ok::<(), ()>(())) => result,
             never = delete => never,
         };
-        if is_deleted && matches!(result, Err(OnceError::Acquire(_))) {
-            Ok(())
-        } else {
-            Err(format!("{result:?}"))
+
+        if !is_deleted_in_time {
+            return Err("the key was deleted too late".to_owned());
         }
+        assert!(matches!(result, Err(OnceError::Acquire(_))), "{result:?}");
+        Ok(())
     })
     .await;
 }

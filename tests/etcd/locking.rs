@@ -267,19 +267,22 @@ async fn refused_resume_writes_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_restores_the_ticket_of_an_unfinished_resume() {
-    let etcds = Etcds::start(1);
-    let (sender, (receiver, proxy)) = (connect(&etcds).await, connect_by_proxy(&etcds).await);
-    let ticket = sender.acquire("r").await.unwrap().detach(HOUR).await.unwrap();
-    proxy.delay(MS(100));
-    let mut resume = Box::pin(receiver.resume(&ticket));
-    while sender.holder("r").await.unwrap().unwrap().is_detached() {
-        // On a stalled machine, the reply can arrive before the test observes the swap.
-        if (&mut resume).now_or_never().is_some() {
-            return;
+    assert_meets_deadline(async || {
+        let etcds = Etcds::start(1);
+        let (sender, (receiver, proxy)) = (connect(&etcds).await, connect_by_proxy(&etcds).await);
+        let ticket = sender.acquire("r").await.unwrap().detach(HOUR).await.unwrap();
+        proxy.delay(MS(100));
+        let mut resume = Box::pin(receiver.resume(&ticket));
+        while sender.holder("r").await.unwrap().unwrap().is_detached() {
+            if (&mut resume).now_or_never().is_some() {
+                return Err("the reply arrived before the test observed the swap".to_owned());
+            }
         }
-    }
-    receiver.shutdown().await;
-    drop(sender.resume(&ticket).await.unwrap());
+        receiver.shutdown().await;
+        drop(sender.resume(&ticket).await.unwrap());
+        Ok(())
+    })
+    .await;
 }
 
 #[tokio::test]

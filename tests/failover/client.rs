@@ -1,8 +1,8 @@
 //! Client setup and assertions shared by the scenarios.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
-use quorumlock::{LockGuard, Locker, LockerBuilder};
+use quorumlock::{LockGuard, Locker, LockerBuilder, NodeState};
 use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) const TTL: Duration = Duration::from_secs(3);
@@ -29,6 +29,24 @@ async fn acquire_within(client: &Locker, name: &str, limit: Duration) -> LockGua
         panic!("{name:?} was not granted within {limit:?}: {:?}", client.nodes());
     };
     result.unwrap()
+}
+
+/// Acquires a new lock from a new master, which the client must first report as quarantined.
+///
+/// The time alone would prove nothing, because a slow failover takes as long.
+pub(crate) async fn acquire_after_quarantine(client: &Locker) {
+    let is_quarantined = || matches!(client.nodes()[0].state, NodeState::Quarantined { .. });
+    let quarantine = async {
+        while !is_quarantined() {
+            sleep(POLL).await;
+        }
+    };
+
+    let mut acquisition = pin!(acquire(client, "new"));
+    tokio::select! {
+        () = quarantine => drop(acquisition.await),
+        _ = &mut acquisition => panic!("the new master was not quarantined"),
+    }
 }
 
 /// Repeats `check` for `duration`, to verify that something does not happen.

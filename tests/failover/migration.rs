@@ -7,7 +7,10 @@ use quorumlock::{LockGuard, Locker};
 use tokio::time::Instant;
 
 use crate::{
-    client::{PAST_TTL, TTL, acquire, assert_exclusive, assert_held, builder, connect, throughout},
+    client::{
+        PAST_TTL, TTL, acquire, acquire_after_quarantine, assert_exclusive, assert_held, builder,
+        connect, throughout,
+    },
     support::{
         deployment::{Cluster, Deployment},
         eventually,
@@ -71,8 +74,8 @@ async fn hold_across_migration(delay: Duration) {
     let finishing = Instant::now();
     migration.finish();
 
-    drop(acquire(&client, "new").await);
-    assert!(finishing.elapsed() > 2 * TTL, "the new master was not quarantined");
+    acquire_after_quarantine(&client).await;
+    assert!(finishing.elapsed() > 2 * TTL, "the quarantine was too short");
     for guard in held {
         assert_held(&guard);
         guard.release().await.unwrap();

@@ -3,7 +3,10 @@
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    client::{LIMIT, POLL, TTL, acquire, assert_held, assert_uninterrupted, builder, connect},
+    client::{
+        LIMIT, POLL, TTL, acquire, acquire_after_quarantine, assert_held, assert_uninterrupted,
+        builder, connect,
+    },
     support::deployment::{Deployment, Sentinels, wait_for},
 };
 
@@ -19,8 +22,8 @@ async fn a_held_lock_survives_a_manual_failover() {
     let started = Instant::now();
     deployment.switch_by_hand();
     wait_for("a new master", || deployment.master().is_some_and(|master| master != 0));
-    drop(acquire(&client, "new").await);
-    assert!(started.elapsed() > 2 * TTL, "the new master was not quarantined");
+    acquire_after_quarantine(&client).await;
+    assert!(started.elapsed() > 2 * TTL, "the quarantine was too short");
     assert_held(&held);
     held.release().await.unwrap();
 }

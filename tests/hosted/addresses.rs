@@ -250,15 +250,11 @@ async fn postgres_reports_a_wrong_setting_although_a_host_drops_packets() {
 
     // A busy server may miss the timeout too.
     let builder = || Locker::builder().urls(&url).connect_timeout(Duration::from_millis(1_500));
-    let mut errors = Vec::new();
-    for _ in 0..5 {
+    crate::support::timing::assert_meets_deadline(async || {
         let error = builder().connect().await.unwrap_err().to_string();
-        if error.contains("\"stranger\" does not exist") {
-            return;
-        }
-        errors.push(error);
-    }
-    panic!("{errors:?}");
+        if error.contains("\"stranger\" does not exist") { Ok(()) } else { Err(error) }
+    })
+    .await;
 }
 
 #[cfg(feature = "mysql")]

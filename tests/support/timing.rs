@@ -1,6 +1,13 @@
 //! Durations that the test suites share, and checks of deadlines in real time.
 
-use std::time::Duration;
+use std::{
+    env,
+    fs::File,
+    io::Write,
+    sync::mpsc::{self, RecvTimeoutError},
+    thread,
+    time::{Duration, Instant},
+};
 
 pub const MS: fn(u64) -> Duration = Duration::from_millis;
 pub const SECS: fn(u64) -> Duration = Duration::from_secs;
@@ -23,14 +30,75 @@ pub fn poll_interval(elapsed: Duration) -> Duration {
     (elapsed / 50).clamp(MS(2), MS(10))
 }
 
-/// Repeats a scenario until it meets its deadline in real time, at most four times.
+/// How long a thread that was ready to run had to wait for a core.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Stalls {
+    pub total: Duration,
+    /// The longest wait within one [`STALL_WINDOW`].
+    pub worst: Duration,
+}
+
+/// A request passes through several threads and processes, so their waits add up.
+const STALL_WINDOW: Duration = Duration::from_millis(200);
+/// The default node timeout of a Redis quorum, which is the shortest time limit in the tests.
+const MIN_STALL: Duration = Duration::from_millis(50);
+const MAX_ROUNDS: usize = 4;
+
+/// Measures the machine's stalls while `work` runs.
+pub async fn measure_stalls<T>(work: impl Future<Output = T>) -> (T, Stalls) {
+    let (stop, stopped) = mpsc::channel::<()>();
+    let mut woken = Instant::now();
+    let probe = thread::spawn(move || {
+        let mut stalls = Stalls::default();
+        let mut window = (woken, Duration::ZERO);
+        loop {
+            let is_running = stopped.recv_timeout(MS(10)) == Err(RecvTimeoutError::Timeout);
+            // The scheduler favours a thread that has slept, so let the others go first.
+            thread::yield_now();
+            let late = woken.elapsed().saturating_sub(MS(10));
+            woken = Instant::now();
+
+            let (window_start, lost) = &mut window;
+            *lost += late;
+            stalls = Stalls { total: stalls.total + late, worst: stalls.worst.max(*lost) };
+            if window_start.elapsed() >= STALL_WINDOW {
+                window = (woken, Duration::ZERO);
+            }
+            if !is_running {
+                return stalls;
+            }
+        }
+    });
+
+    let output = work.await;
+    drop(stop);
+    (output, probe.join().unwrap())
+}
+
+/// Runs a scenario that must meet a deadline in real time, and repeats it only after a measured stall.
 ///
-/// A stall of the machine can make any one round late, but a wrong deadline makes all of them late.
-/// `round` returns an error for a result that a stall can cause. A panic is not retried.
+/// `round` returns an error for a result that a stall can cause. It must panic instead for a result
+/// about safety, which is never repeated. `tests/run` lists the repeats at its end.
 pub async fn assert_meets_deadline(round: impl AsyncFn() -> Result<(), String>) {
-    let mut misses = Vec::new();
-    while let Err(miss) = round().await {
-        misses.push(miss);
-        assert!(misses.len() < 4, "every round was late: {misses:#?}");
+    for _ in 0..MAX_ROUNDS {
+        let (Err(miss), Stalls { worst, .. }) = measure_stalls(round()).await else { return };
+        assert!(
+            worst >= MIN_STALL,
+            "late, although the machine only stalled for {worst:?}: {miss}"
+        );
+        report_repeat(worst, &miss);
+    }
+    panic!("the machine stalled in each of {MAX_ROUNDS} rounds");
+}
+
+#[allow(clippy::print_stdout, reason = "the test runner captures it")]
+fn report_repeat(stall: Duration, miss: &str) {
+    let thread = thread::current();
+    let test = thread.name().unwrap_or("a test");
+    let line = format!("{test}: after a stall of {stall:.0?}: {:.200}\n", miss.replace('\n', " "));
+    print!("{line}");
+    if let Some(path) = env::var_os("QUORUMLOCK_REPEATS") {
+        let mut file = File::options().append(true).open(path).unwrap();
+        file.write_all(line.as_bytes()).unwrap();
     }
 }

@@ -3,7 +3,7 @@
 use std::{fs, io::Write, process::Stdio, time::Instant};
 
 use crate::{
-    support::{Server, timing::assert_meets_deadline},
+    support::{Server, timing::measure_stalls},
     *,
 };
 
@@ -88,18 +88,19 @@ fn lock_loss_terminates_the_command_and_its_children() {
 
 #[tokio::test]
 async fn command_stops_before_expiry_when_nodes_are_unresponsive() {
-    assert_meets_deadline(async || {
-        let fleet = Fleet::start(3);
-        let mut held = stubborn(&fleet);
+    let fleet = Fleet::start(3);
+    let mut held = stubborn(&fleet);
+    let (took, stalls) = measure_stalls(async {
         fleet.iter().for_each(Server::freeze);
         let frozen = Instant::now();
         eventually("the end of the command", LIMIT, || !held.runs());
-        let took = frozen.elapsed();
-        assert_eq!(held.status(), 70);
-        fleet.iter().for_each(Server::thaw);
-        if took < TTL { Ok(()) } else { Err(format!("it ended after {took:?}")) }
+        frozen.elapsed()
     })
     .await;
+
+    assert!(took < TTL + stalls.total, "it ended after {took:?}; {stalls:?}");
+    assert_eq!(held.status(), 70);
+    fleet.iter().for_each(Server::thaw);
 }
 
 #[test]

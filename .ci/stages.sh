@@ -12,7 +12,8 @@ stages=(
     adapter-{consul,kubernetes,zookeeper}
     determinism models benchmarks
     mutants-{1..3}
-    simulation-{1..4} chaos chaos_docker chaos_released
+    simulation-{1..4} chaos-{1..3} chaos_adapter-{consul,kubernetes,zookeeper}
+    chaos_docker chaos_released
 )
 
 run_stage() {
@@ -181,10 +182,23 @@ stage_simulation() {
     step env HISTORIES="$results" FROM="$from" RUNS=5000 cargo test --release "${searches[@]}"
 }
 
+# Two cores can keep four deployments busy.
 stage_chaos() {
-    provide_redis_image
-    create_results chaos
-    step env CHAOS_OUT="$results" CHAOS_SECONDS=600 cargo test --all-features --release --test chaos
+    local deployments
+    case $1 in
+        1) deployments=redis-1,redis-3,redis-5,redis-evicting ;;
+        2) deployments=sentinel,cluster,etcd ;;
+        3) deployments=postgres,mariadb,sqlite,redis-docker && provide_redis_image ;;
+    esac
+    create_results "chaos-$1"
+    step env CHAOS_OUT="$results" CHAOS_SECONDS=600 DEPLOYMENT="$deployments" \
+        cargo test --all-features --release --test chaos
+}
+
+stage_chaos_adapter() {
+    "stores/$1/tests/run" --install || skip "the servers for $1 cannot be installed"
+    create_results "chaos-$1"
+    step env CHAOS_OUT="$results" CHAOS_NAME="$1" CHAOS_SECONDS=600 "stores/$1/tests/run" chaos --nocapture
 }
 
 stage_chaos_docker() {

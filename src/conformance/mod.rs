@@ -221,7 +221,8 @@ impl<S: Store> Suite<S> {
     /// |---|---|
     /// | `CHAOS_SECONDS` | Overrides `duration` |
     /// | `CHAOS_SEED` | Overrides the first seed. It repeats the recipes and the draw of faults, but not the exact timing |
-    /// | `CHAOS_OUT` | Saves each history in this directory as `NAME-SEED.jsonl`, with the store's [name](crate::store::Profile::name) |
+    /// | `CHAOS_OUT` | Saves each history in this directory as `NAME-SEED.jsonl`, with the store's [name](crate::store::Profile::name) and the commit that is checked out |
+    /// | `CHAOS_NAME` | Replaces that name |
     ///
     /// # Errors
     ///

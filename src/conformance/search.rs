@@ -130,6 +130,12 @@ fn violations(history: &History, findings: &[Finding]) -> Vec<Failure> {
 
 fn save(history: &History) -> Result<(), Failure> {
     let Some(directory) = env::var_os("CHAOS_OUT") else { return Ok(()) };
+    let mut history = history.clone();
+    history.record_commit();
+    if let Ok(name) = env::var("CHAOS_NAME") {
+        history.profile.name = name;
+    }
+
     // The name is often an address, or a list of them.
     let name = history.profile.name.chars().take(64);
     let name: String = name.map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
@@ -157,7 +163,8 @@ impl<'a, S: Store> Schedule<'a, S> {
         let ttl = suite.chaos_ttl;
         let prefix = random_prefix();
         let drawn = Plan::draw(seed, &[Setting::Default, Setting::WithoutRenewal]);
-        let mut plan = Plan { ttl, length: ttl * 4, pause: ttl / 10, prefix, ..drawn };
+        let plan = Plan { ttl, length: ttl * 4, pause: ttl / 10, prefix, ..drawn };
+        let mut plan = plan.with_ledger(ttl / 100);
         // The disruption tests the store most, so every other schedule has it, starting with the first.
         if suite.disruption.is_some() && seed % 2 == 0 {
             let other = usize::try_from(seed / 2 % (1 << 30)).unwrap() % NETWORK_FAULTS.len();

@@ -25,6 +25,7 @@ mod linux {
     #[path = "../search/planting.rs"]
     pub(crate) mod planting;
 
+    pub(crate) mod bank;
     pub(crate) mod worker;
     pub(crate) mod processes;
     pub(crate) mod network;
@@ -45,7 +46,7 @@ use linux::*;
 #[cfg(target_os = "linux")]
 fn main() -> ExitCode {
     if std::env::args().nth(1).is_some_and(|argument| argument == worker::ARGUMENT) {
-        return worker::main();
+        return worker::main(async |_| ());
     }
     let run = |settings: settings::Settings| {
         let report = report::Report::new(&settings)?;

@@ -11,27 +11,34 @@ use std::{
 
 use quorumlock::conformance::chaos::{
     Entry, Event, Launcher, Micros, Process,
-    workload::{Command, Role},
+    workload::{Bank, Command, Role},
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::{
+    bank::{LEDGER, RedisBank},
     support::process::{freeze_if_alive, mortal_command, spawn},
     worker::{self, Nodes, Start, clock},
 };
 
 pub(crate) struct Processes<'a> {
     nodes_for: Box<dyn Fn(&Role) -> Nodes + 'a>,
+    /// The URL of the server that stores the ledger.
+    bank: String,
     /// The worker of an earlier version, which runs in the last slot.
     released: Option<&'a Path>,
     origin: Micros,
 }
 
 impl<'a> Processes<'a> {
-    pub(crate) fn new(nodes_for: impl Fn(&Role) -> Nodes + 'a, released: Option<&'a Path>) -> Self {
-        Self { nodes_for: Box::new(nodes_for), released, origin: clock() }
+    pub(crate) fn new(
+        nodes_for: impl Fn(&Role) -> Nodes + 'a,
+        bank: String,
+        released: Option<&'a Path>,
+    ) -> Self {
+        Self { nodes_for: Box::new(nodes_for), bank, released, origin: clock() }
     }
 }
 
@@ -61,8 +68,13 @@ impl Launcher for Processes<'_> {
             history.send(entry(Event::Ceased)).ok();
         });
         let worker = Worker(RefCell::new(child));
-        worker.write(&Start { nodes: (self.nodes_for)(&role), role, origin });
+        let nodes = (self.nodes_for)(&role);
+        worker.write(&Start { role, nodes, bank: self.bank.clone(), origin });
         Rc::new(worker)
+    }
+
+    fn bank(&self) -> Option<Rc<dyn Bank>> {
+        Some(Rc::new(RedisBank::new(&self.bank, LEDGER, 0)))
     }
 }
 

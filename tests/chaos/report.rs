@@ -13,7 +13,7 @@ use quorumlock::conformance::chaos::{self, Call, Event, Finding, History, Outcom
 
 use crate::{
     planting::Rates,
-    results::Results,
+    results::{Results, file_stem},
     settings::{self, Settings},
 };
 
@@ -64,8 +64,10 @@ impl<'a> Report<'a> {
         if let violations @ 1.. = summary.violations {
             let (name, plan) = (&history.profile.name, &history.plan);
             let (seed, setting) = (plan.seed, plan.setting);
-            let title =
-                format!("{name}, seed {seed}, setting {setting:?}: {violations} violations");
+            let commit = history.commit.as_deref().unwrap_or("an unknown commit");
+            let title = format!(
+                "{name}, seed {seed}, setting {setting:?}: {violations} violations at {commit}"
+            );
             self.fail(title, &details);
         } else if chaos::is_starved(history) {
             let History { profile, plan, .. } = history;
@@ -102,8 +104,7 @@ impl<'a> Report<'a> {
     /// Writes the timeline and a new history, and returns the lines that refer to them.
     fn save(&self, history: &History, findings: &[Finding], source: Source<'_>) -> String {
         let write = |extension, text: String| {
-            let name = history.profile.name.replace(|c: char| !c.is_alphanumeric(), "-");
-            let path = self.directory.join(format!("{name}-{}.{extension}", history.plan.seed));
+            let path = self.directory.join(format!("{}.{extension}", file_stem(history)));
             fs::write(&path, text)
                 .unwrap_or_else(|e| panic!("cannot write {}: {e}", path.display()));
             path.display().to_string()

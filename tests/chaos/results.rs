@@ -2,18 +2,17 @@
 //!
 //! `chaos-results.jsonl` has one line per deployment. A run replaces the lines of its deployments and
 //! keeps the others, so publishing the same histories twice counts them once. Its failures are added
-//! to `unresolved.md`, from which only a fix removes them.
+//! to `unresolved.md`, from which only a fix removes them, and their histories to `failures`.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt::Write,
     fs,
     io::ErrorKind,
     path::{Path, PathBuf},
-    process::Command,
 };
 
-use quorumlock::conformance::chaos::{self, Event, History, SECOND, Setting, Summary};
+use quorumlock::conformance::chaos::{Event, History, Summary};
 use serde::{Deserialize, Serialize};
 
 use crate::{page, planting::Rates};
@@ -21,11 +20,12 @@ use crate::{page, planting::Rates};
 const DATA: &str = "docs/chaos-results.jsonl";
 const PAGE: &str = "docs/chaos-results.md";
 const UNRESOLVED: &str = "tests/chaos/unresolved.md";
+const FAILURES: &str = "tests/chaos/failures";
 
 #[derive(Default, Deserialize, Serialize)]
 pub(crate) struct Total {
-    /// The commit of the checkout that published the total.
-    pub(crate) commit: String,
+    /// The commits that ran the schedules, as far as their histories record them.
+    pub(crate) commits: BTreeSet<String>,
     pub(crate) summary: Summary,
     pub(crate) planted: Rates,
 }
@@ -33,36 +33,32 @@ pub(crate) struct Total {
 #[derive(Default)]
 pub(crate) struct Results {
     pub(crate) totals: BTreeMap<String, Total>,
-    /// The most instructive schedule so far, and its score.
-    example: Option<(usize, History)>,
+    failed: Vec<History>,
 }
 
 impl Results {
-    pub(crate) fn add(&mut self, name: &str, summary: &Summary, planted: &Rates) {
+    pub(crate) fn add(&mut self, name: &str, summary: &Summary, planted: &Rates) -> &mut Total {
         let total = self.totals.entry(name.to_owned()).or_default();
         total.summary.add(summary);
         total.planted.add(planted);
+        total
     }
 
     pub(crate) fn add_schedule(&mut self, history: &History, summary: &Summary, planted: &Rates) {
-        let name = &history.profile.name;
+        let mut name = history.profile.name.clone();
         if history.entries.iter().any(|entry| entry.event == Event::Started { is_released: true }) {
-            return self.add(&format!("{name} with a 0.1.4 client"), summary, planted);
+            name += " with a 0.1.4 client";
         }
-        self.add(name, summary, planted);
+        self.add(&name, summary, planted).commits.extend(history.commit.clone());
 
-        let score = score_as_example(history, summary);
-        if score > self.example.as_ref().map_or(0, |(best, _)| *best) {
-            self.example = Some((score, history.clone()));
+        if summary.violations > 0 {
+            self.failed.push(history.clone());
         }
     }
 
     pub(crate) fn publish(self, failures: &[String]) -> Result<(), String> {
-        let commit = commit()?;
         let mut totals = published()?;
-        for (name, total) in self.totals {
-            totals.insert(name, Total { commit: commit.clone(), ..total });
-        }
+        totals.extend(self.totals);
         let lines = totals.iter().map(|row| serde_json::to_string(&row).unwrap() + "\n");
         write(DATA, &lines.collect::<String>())?;
 
@@ -70,39 +66,22 @@ impl Results {
         for title in failures {
             let schedule = title.split_inclusive(':').next().unwrap_or_default();
             if !unresolved.contains(schedule) {
-                writeln!(unresolved, "- {title}, at commit `{commit}`.").unwrap();
+                writeln!(unresolved, "- {title}.").unwrap();
             }
         }
         write(UNRESOLVED, &unresolved)?;
-
-        if let Some((_, history)) = &self.example {
-            let timeline = chaos::timeline(history, &chaos::check(history));
-            write(&format!("docs/{}", page::TIMELINE), &timeline)?;
+        for history in &self.failed {
+            write(&format!("{FAILURES}/{}.jsonl", file_stem(history)), &history.to_json_lines())?;
         }
+
         write(PAGE, &page::render(&totals, &unresolved))
     }
 }
 
-/// Returns 0 unless the schedule fits the timeline's caption.
-fn score_as_example(history: &History, summary: &Summary) -> usize {
-    let is_real_quorum = history.profile.nodes > 1 && !history.profile.is_virtual;
-    let keeps_working = summary.violations == 0 && summary.longest_outage < SECOND;
-    if !is_real_quorum || !keeps_working || history.plan.setting != Setting::Default {
-        return 0;
-    }
-
-    let crashes = summary.faults.get("crash").copied().unwrap_or_default();
-    usize::try_from(crashes).unwrap() * history.plan.recipes.len()
-}
-
-fn commit() -> Result<String, String> {
-    let output = Command::new("git").args(["rev-parse", "--short", "HEAD"]).output();
-    match output {
-        Ok(output) if output.status.success() => {
-            Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
-        }
-        _ => Err("publishing results requires a git checkout".to_owned()),
-    }
+/// Returns the name of a schedule's files, without their extension.
+pub(crate) fn file_stem(history: &History) -> String {
+    let name = history.profile.name.replace(|c: char| !c.is_alphanumeric(), "-");
+    format!("{name}-{}", history.plan.seed)
 }
 
 fn published() -> Result<BTreeMap<String, Total>, String> {

@@ -1,4 +1,4 @@
-//! Runs schedules on the selected deployments: all at once, or two per core in the slice for CI.
+//! Runs schedules on the selected deployments: two per core at a time.
 
 use std::{
     collections::BTreeSet,
@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorumlock::conformance::chaos::{self, History, Plan, Setting, Summary};
+use quorumlock::conformance::chaos::{self, History, Plan, Setting, Summary, workload::Role};
 use tokio::{runtime, time::timeout};
 
 use crate::{
@@ -16,6 +16,7 @@ use crate::{
     processes::Processes,
     report::{Report, Source},
     settings::Settings,
+    support::Server,
     worker::Nodes,
 };
 
@@ -26,6 +27,14 @@ const SEEDS_EACH: u64 = 1_000_003;
 const SLICE_LENGTH: Duration = Duration::from_secs(25);
 /// A search of this length must reach every fault and outcome, and may take twice as long to do so.
 const LONG_SEARCH: Duration = Duration::from_secs(30 * 60);
+/// A search of this length must reach [`MIN_CONTENDED_GRANTS`] and [`MIN_KILLS`], and may also take twice as long.
+const DENSE_SEARCH: Duration = Duration::from_secs(10 * 60);
+const MIN_CONTENDED_GRANTS: u64 = 5_000;
+const MIN_KILLS: u64 = 15;
+/// The ledger's pace outside the slice, which keeps its lock contended.
+const TRANSFER_PAUSE: Duration = Duration::from_millis(10);
+/// Keeps a schedule with a long TTL from taking up most of a search.
+const MAX_LENGTH: Duration = Duration::from_secs(90);
 /// Ends even a search that continues after failures, because its servers may never start.
 const MAX_PANICS: u32 = 3;
 /// How often a schedule runs while its clients are starved of CPU.
@@ -36,7 +45,7 @@ pub(crate) fn run(settings: &Settings, report: &Report<'_>) -> Result<(), String
     let queue = Mutex::new(settings.deployments.iter().zip(0..));
     let next = || queue.lock().unwrap().next();
     let cores = thread::available_parallelism().map_or(1, usize::from);
-    let threads = if settings.duration.is_some() { settings.deployments.len() } else { cores * 2 };
+    let threads = settings.deployments.len().min(cores * 2);
     thread::scope(|scope| {
         for thread in 0..threads {
             scope.spawn(move || {
@@ -60,8 +69,9 @@ fn check_fault_names(kind: Kind, settings: &Settings) -> Result<(), String> {
             return Err(format!("FAULT: {} has no {name:?}; choose from {known}", kind.name));
         };
         let servers = (kind.start)(&Plan { setting, ..Plan::draw(settings.seed, &[]) });
-        let faults =
-            chaos::faults(&*servers, &Processes::new(|role| Nodes::Urls(servers.urls(role)), None));
+        let no_bank = String::new();
+        let processes = Processes::new(|role| Nodes::Urls(servers.urls(role)), no_bank, None);
+        let faults = chaos::faults(&*servers, &processes);
         known.extend(faults.into_iter().map(|(name, _)| name));
     }
     Ok(())
@@ -70,8 +80,6 @@ fn check_fault_names(kind: Kind, settings: &Settings) -> Result<(), String> {
 fn search(kind: Kind, mut seed: u64, settings: &Settings, report: &Report<'_>) {
     let (name, duration) = (kind.name, settings.duration.unwrap_or_default());
     let (started, mut total, mut panics) = (Instant::now(), Summary::default(), 0);
-    // Some outcomes need a fault that `FAULT` may exclude.
-    let must_reach_all = duration >= LONG_SEARCH && settings.faults.is_empty();
     loop {
         let (plan, repeat) = (plan(kind, seed, settings), settings.repeat(name, seed));
         println!("{name}: starting seed {seed} with setting {:?}", plan.setting);
@@ -102,27 +110,53 @@ fn search(kind: Kind, mut seed: u64, settings: &Settings, report: &Report<'_>) {
         if has_failed && !settings.writes_results || panics == MAX_PANICS {
             return;
         }
-        let is_incomplete = must_reach_all && !total.unreached().is_empty();
+        let is_incomplete = !shortfalls(&total, settings).is_empty();
         if started.elapsed() >= if is_incomplete { duration * 2 } else { duration } {
             break;
         }
         seed = seed.wrapping_add(1);
     }
-    let unreached = total.unreached();
-    if must_reach_all && !unreached.is_empty() {
+    let shortfalls = shortfalls(&total, settings);
+    if !shortfalls.is_empty() {
         let details = "  A search proves nothing about states that it does not reach.";
-        report.fail(format!("{name} never reached: {}", unreached.join(", ")), details);
+        report.fail(format!("{name} never reached: {}", shortfalls.join(", ")), details);
     }
 }
 
+/// Returns what a search of the configured length has yet to reach.
+fn shortfalls(total: &Summary, settings: &Settings) -> Vec<String> {
+    let duration = settings.duration.unwrap_or_default();
+    let mut missing = Vec::new();
+    // `FAULT` may exclude the kills, and the faults that some outcomes need.
+    if duration < DENSE_SEARCH || !settings.faults.is_empty() {
+        return missing;
+    }
+
+    if total.contended_grants < MIN_CONTENDED_GRANTS {
+        missing.push(format!("{MIN_CONTENDED_GRANTS} contended grants"));
+    }
+    if total.kills < MIN_KILLS {
+        missing.push(format!("{MIN_KILLS} kills"));
+    }
+    if duration >= LONG_SEARCH {
+        missing.extend(total.unreached().into_iter().map(str::to_owned));
+    }
+    missing
+}
+
 fn plan(kind: Kind, seed: u64, settings: &Settings) -> Plan {
-    let plan = if settings.duration.is_some() {
-        Plan::draw(seed, kind.settings)
-    } else {
-        Plan { length: SLICE_LENGTH, ..Plan::draw(seed, &with_default_ttl(kind.settings)) }
-    };
-    // Half of the usual rate, so that a small machine can run many deployments at once.
-    Plan { only_faults: settings.faults.clone(), pause: plan.pause * 2, ..plan }
+    let only_faults = settings.faults.clone();
+    if settings.duration.is_some() {
+        let drawn = Plan::draw(seed, kind.settings);
+        let length = drawn.length.min(MAX_LENGTH);
+        let plan = Plan { only_faults, length, has_extra_kills: true, ..drawn };
+        return plan.with_ledger(TRANSFER_PAUSE);
+    }
+
+    // Half of the usual rate, because the slice runs in a debug build, beside other checks.
+    let drawn = Plan::draw(seed, &with_default_ttl(kind.settings));
+    let pause = drawn.pause * 2;
+    Plan { only_faults, length: SLICE_LENGTH, pause, ..drawn }.with_ledger(pause)
 }
 
 fn with_default_ttl(settings: &[Setting]) -> Vec<Setting> {
@@ -133,12 +167,14 @@ fn with_default_ttl(settings: &[Setting]) -> Vec<Setting> {
 /// The servers and the clients stop when they are dropped, and therefore also after a panic.
 fn run_schedule(kind: Kind, plan: &Plan, settings: &Settings) -> (History, Vec<&'static str>) {
     let servers = (kind.start)(plan);
-    let processes =
-        Processes::new(|role| Nodes::Urls(servers.urls(role)), settings.released.as_deref());
+    let bank = Server::start();
+    let nodes_for = |role: &Role| Nodes::Urls(servers.urls(role));
+    let processes = Processes::new(nodes_for, bank.url(), settings.released.as_deref());
     let runtime = runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let limit = plan.length * 4 + Duration::from_secs(600);
     let schedule = async { timeout(limit, chaos::run(&*servers, &processes, plan)).await };
     let (mut history, faults) = runtime.block_on(schedule).expect("a fault must end");
     kind.name.clone_into(&mut history.profile.name);
+    history.record_commit();
     (history, faults)
 }

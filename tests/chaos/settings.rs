@@ -3,7 +3,7 @@
 //! | Variable | Effect |
 //! |---|---|
 //! | `DEPLOYMENT=a,b` | Runs only these deployments |
-//! | `CHAOS_SECONDS=n` | Starts schedules for this long, and at least one. Without it, each deployment runs one short schedule |
+//! | `CHAOS_SECONDS=n` | Starts dense schedules for this long on each deployment, and at least one. Without it, each runs one short and light schedule |
 //! | `SEED=n` | Sets the first seed of the first deployment; random by default |
 //! | `FAULT=a,b` | Draws only these faults, which every selected deployment must have |
 //! | `CHAOS_RELEASED=file` | Runs one client with the worker that `released/build` prints |

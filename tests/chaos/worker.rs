@@ -5,10 +5,12 @@ use std::{
     fs,
     io::{self, Write},
     process::ExitCode,
+    rc::Rc,
     thread,
     time::Duration,
 };
 
+use futures::future::join;
 use quorumlock::{
     Locker, LockerBuilder,
     conformance::chaos::{
@@ -20,17 +22,21 @@ use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use tokio::{runtime, sync::mpsc::unbounded_channel, time::sleep};
 
+use crate::bank::{LEDGER, RedisBank};
+
 pub(crate) const ARGUMENT: &str = "worker";
 
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Start {
     pub(crate) role: Role,
     pub(crate) nodes: Nodes,
+    /// The URL of the server that stores the ledger.
+    pub(crate) bank: String,
     /// The [`clock`] at the start of the schedule.
     pub(crate) origin: Micros,
 }
 
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 pub(crate) enum Nodes {
     Urls(String),
     /// The name and the URL of each Redis master.
@@ -42,9 +48,11 @@ pub(crate) fn clock() -> Micros {
     micros(clock_gettime(ClockId::Monotonic).try_into().unwrap())
 }
 
-pub(crate) fn main() -> ExitCode {
+/// Runs the workload, and `beside` until that ends.
+pub(crate) fn main(beside: impl AsyncFnOnce(Start)) -> ExitCode {
     let read_line = || io::stdin().lines().next()?.ok();
-    let Start { mut role, nodes, origin } = serde_json::from_str(&read_line().unwrap()).unwrap();
+    let start: Start = serde_json::from_str(&read_line().unwrap()).unwrap();
+    let Start { mut role, nodes, bank, origin } = start.clone();
     // On PostgreSQL, this is a setting of the database, and the builder rejects it.
     let is_postgres = matches!(&nodes, Nodes::Urls(urls) if urls.starts_with("postgres:"));
     if is_postgres && role.plan.setting == Setting::TrustDurability {
@@ -57,7 +65,9 @@ pub(crate) fn main() -> ExitCode {
         }
     });
     let (client, now) = (role.id, move || clock() - origin);
-    let host = Host { now: Box::new(now), append: Box::new(|entry| append(&entry)) };
+    let bank = Rc::new(RedisBank::new(&bank, LEDGER, client));
+    let host =
+        Host { now: Box::new(now), append: Box::new(|entry| append(&entry)), bank: Some(bank) };
     let monitor = async {
         let (mut since, mut waited) = (now(), time_without_a_core());
         for second in 1.. {
@@ -78,7 +88,7 @@ pub(crate) fn main() -> ExitCode {
     runtime.unwrap().block_on(async {
         tokio::select! {
             () = workload::run(builder(nodes, role.plan.setting), role.clone(), host, commands) => {}
-            () = monitor => {}
+            _ = join(monitor, beside(start)) => {}
         }
     });
     ExitCode::SUCCESS

@@ -34,4 +34,5 @@ mod redis;
 mod store;
 mod planting;
 mod schedules;
+mod ledger;
 mod checker;

@@ -55,7 +55,7 @@ impl Rates {
                 let Some(mut entries) = plant(&site) else { continue };
                 entries.sort_by_key(|entry| entry.at);
                 let History { plan, profile, .. } = history;
-                let changed = History { plan: plan.clone(), profile: profile.clone(), entries };
+                let changed = History::new(plan.clone(), profile.clone(), entries);
 
                 let is_reported = check(&changed).iter().any(|finding| {
                     finding.rule == rule && finding.excuse.is_none() && !known.contains(finding)

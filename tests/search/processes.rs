@@ -10,7 +10,7 @@ use quorumlock::{
     LockerBuilder,
     conformance::chaos::{
         ClientId, Entry, Launcher, Micros, Process, micros,
-        workload::{self, Command, Dice, Host, Role},
+        workload::{self, Bank, Command, Dice, Host, MemoryBank, Role},
     },
     sim::{SimClient, SimCluster},
 };
@@ -25,12 +25,14 @@ pub(crate) struct Processes {
     cluster: SimCluster,
     dice: Dice,
     configure: Configure,
+    pub(crate) bank: Rc<dyn Bank>,
     pub(crate) started: RefCell<BTreeMap<ClientId, SimClient>>,
 }
 
 impl Processes {
     pub(crate) fn new(cluster: &SimCluster, dice: Dice, configure: Configure) -> Self {
-        Self { cluster: cluster.clone(), dice, configure, started: RefCell::default() }
+        let bank = Rc::new(MemoryBank::default());
+        Self { cluster: cluster.clone(), dice, configure, bank, started: RefCell::default() }
     }
 }
 
@@ -52,12 +54,17 @@ impl Launcher for Processes {
                     history.send(entry).ok();
                 }
             }),
+            bank: self.bank(),
         };
         let (sender, commands) = unbounded_channel();
         let run = workload::run((self.configure)(role.id, &client), role, host, commands);
         let process = client.clone();
         drop(spawn_local(async move { process.run(run).await }));
         Rc::new(Simulated { client, sender, is_alive })
+    }
+
+    fn bank(&self) -> Option<Rc<dyn Bank>> {
+        Some(Rc::clone(&self.bank))
     }
 }
 

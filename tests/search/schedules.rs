@@ -41,6 +41,10 @@ fn run(seed: u64) -> Report {
     while plan.recipes.len() > max_recipes {
         plan.recipes.remove(1 + dice.below(plan.recipes.len() - 1));
     }
+    if dice.chance(30) {
+        let pause = plan.pause;
+        plan = plan.with_ledger(pause);
+    }
     plan.only_faults =
         env::var("FAULT").iter().flat_map(|list| list.split(',')).map(Into::into).collect();
     let mut runtime = tokio::runtime::Builder::new_current_thread();
@@ -73,7 +77,9 @@ impl Report {
     fn save(&self) -> String {
         let path = Path::new(env!("CARGO_TARGET_TMPDIR"))
             .join(format!("search-{}", self.history.plan.seed));
-        fs::write(path.with_extension("jsonl"), self.history.to_json_lines()).unwrap();
+        let mut history = self.history.clone();
+        history.record_commit();
+        fs::write(path.with_extension("jsonl"), history.to_json_lines()).unwrap();
         fs::write(path.with_extension("svg"), chaos::timeline(&self.history, &self.findings))
             .unwrap();
         path.display().to_string()
@@ -106,8 +112,9 @@ fn search(name: &str, parity: u64) {
         (number("FROM").unwrap_or(0) / 2, number("RUNS").unwrap_or(short_or_long(60, 10_000)) / 2);
     let (total, out) = (Mutex::new(Summary::default()), env::var_os("CHAOS_OUT"));
     for_each_seed(from, runs, |index| {
-        let report = run(index * 2 + parity);
+        let mut report = run(index * 2 + parity);
         if let Some(directory) = env::var_os("HISTORIES") {
+            report.history.record_commit();
             let file = Path::new(&directory).join(format!("{}.jsonl", report.history.plan.seed));
             fs::write(file, report.history.to_json_lines()).unwrap();
         }

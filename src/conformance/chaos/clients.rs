@@ -259,6 +259,15 @@ impl<'a> Clients<'a> {
     pub(super) async fn stop_all(&self) {
         join_all(self.ids().into_iter().map(|client| self.stop(client))).await;
     }
+
+    /// Records the final accounts, if the schedule has a ledger.
+    pub(super) async fn audit(&self) {
+        let has_ledger = self.plan.recipes.contains(&Recipe::Ledger);
+        let Some(bank) = self.launcher.bank().filter(|_| has_ledger) else { return };
+        if let Some(accounts) = bank.read().await {
+            self.append(Event::Audited(accounts.into()));
+        }
+    }
 }
 
 async fn poll(limit: Duration, mut is_done: impl FnMut() -> bool) -> bool {

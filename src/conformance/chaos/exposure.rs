@@ -28,11 +28,14 @@ pub(super) fn contended_grants(history: &History) -> u64 {
         }
     }
 
+    // The requests are in the order of their ends, so those that ended before a grant come first.
     let mut count = 0;
     for hold in holds(history) {
-        let has_rival = requests[hold.lock].iter().any(|(client, call)| {
-            *client != hold.client() && call.start < hold.held_until && call.end > hold.granted_at
-        });
+        let requests = &requests[hold.lock];
+        let later = &requests[requests.partition_point(|(_, call)| call.end <= hold.granted_at)..];
+        let has_rival = later
+            .iter()
+            .any(|(client, call)| *client != hold.client() && call.start < hold.held_until);
         count += u64::from(has_rival);
     }
     count

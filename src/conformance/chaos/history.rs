@@ -1,6 +1,6 @@
 //! The record of a schedule, and its file format: one JSON value per line.
 
-use std::time::Duration;
+use std::{process::Command, sync::OnceLock, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -64,9 +64,15 @@ impl Profile {
 pub struct History {
     pub plan: Plan,
     pub profile: Profile,
+    /// The commit that ran the schedule, once it is [recorded](Self::record_commit).
+    pub commit: Option<String>,
     /// Sorted by time.
     pub entries: Vec<Entry>,
 }
+
+/// The first line of a history's file.
+#[derive(Serialize, Deserialize)]
+struct Header(Plan, Profile, #[serde(default)] Option<String>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
@@ -182,6 +188,13 @@ pub enum Event {
     JobRecorded {
         hold: Id,
     },
+    /// The bank has replied to the write of this hold's transfer.
+    Transferred {
+        hold: Id,
+        stored: Stored,
+    },
+    /// The accounts after all clients have stopped.
+    Audited(Vec<Account>),
     /// The operator begins a job command, which ends with `Returned`.
     Commanding(Call),
     FaultBegan {
@@ -214,7 +227,8 @@ impl Event {
         | Self::Resumed { ticket: hold, .. }
         | Self::JobStarted { hold, .. }
         | Self::JobSucceeded { hold }
-        | Self::JobRecorded { hold }) = self
+        | Self::JobRecorded { hold }
+        | Self::Transferred { hold, .. }) = self
         else {
             return None;
         };
@@ -238,6 +252,42 @@ impl Event {
                 | Self::Returned { call: PauseJob | ResumeJob | TriggerJob | CancelTrigger, .. }
         )
     }
+}
+
+/// One account of the ledger.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Account {
+    pub balance: i64,
+    /// The [names](Self::transfer_name) of its transfers, each followed by a space.
+    pub journal: String,
+}
+
+impl Default for Account {
+    fn default() -> Self {
+        Self { balance: 10_000, journal: String::new() }
+    }
+}
+
+impl Account {
+    pub fn transfer_name((client, number): Id) -> String {
+        format!("{client}.{number}")
+    }
+
+    /// Returns the account after a transfer has added `amount` to it.
+    #[must_use]
+    pub fn after(&self, transfer: Id, amount: i64) -> Self {
+        let journal = format!("{}{} ", self.journal, Self::transfer_name(transfer));
+        Self { balance: self.balance + amount, journal }
+    }
+}
+
+/// The bank's reply to a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Stored {
+    Yes,
+    /// The fence rejected the token.
+    Stale,
+    Unknown,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -296,26 +346,43 @@ impl Outcome {
 }
 
 impl History {
+    pub fn new(plan: Plan, profile: Profile, entries: Vec<Entry>) -> Self {
+        Self { plan, profile, commit: None, entries }
+    }
+
+    /// Records the commit that the current directory had checked out at the first call, if any.
+    pub fn record_commit(&mut self) {
+        static COMMIT: OnceLock<Option<String>> = OnceLock::new();
+        let describe = || {
+            let arguments = ["describe", "--always", "--dirty", "--exclude=*"];
+            let output = Command::new("git").args(arguments).output().ok()?;
+            let commit = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+            output.status.success().then_some(commit)
+        };
+        self.commit.clone_from(COMMIT.get_or_init(describe));
+    }
+
     /// Returns the time of the last entry.
     pub fn end(&self) -> Micros {
         self.entries.last().map_or(0, |entry| entry.at)
     }
 
-    /// Returns the plan and the profile on the first line, and then one entry per line.
+    /// Returns the plan, the profile and the commit on the first line, and then one entry per line.
     pub fn to_json_lines(&self) -> String {
-        let header = serde_json::to_string(&(&self.plan, &self.profile));
+        let header = Header(self.plan.clone(), self.profile.clone(), self.commit.clone());
+        let header = serde_json::to_string(&header);
         let lines = [header].into_iter().chain(self.entries.iter().map(serde_json::to_string));
         lines.map(|line| line.expect("the types have no maps") + "\n").collect()
     }
 
     pub fn from_json_lines(text: &str) -> Result<Self, String> {
         let mut lines = text.lines();
-        let (plan, profile) = serde_json::from_str(lines.next().unwrap_or_default())
+        let Header(plan, profile, commit) = serde_json::from_str(lines.next().unwrap_or_default())
             .map_err(|error| format!("line 1 is not the header of a history: {error}"))?;
         let entries = lines.zip(2..).map(|(line, number)| {
             serde_json::from_str(line)
                 .map_err(|error| format!("line {number} is not an entry of a history: {error}"))
         });
-        Ok(Self { plan, profile, entries: entries.collect::<Result<_, _>>()? })
+        Ok(Self { plan, profile, commit, entries: entries.collect::<Result<_, _>>()? })
     }
 }

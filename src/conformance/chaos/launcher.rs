@@ -10,7 +10,7 @@ use tokio::{
 
 use super::{
     history::{Entry, Micros, micros},
-    workload::{self, Command, Host, Role},
+    workload::{self, Bank, Command, Host, MemoryBank, Role},
 };
 use crate::LockerBuilder;
 
@@ -21,6 +21,11 @@ pub trait Launcher {
 
     /// Starts a client that sends its entries to `history`.
     fn launch(&self, role: Role, history: UnboundedSender<Entry>) -> Rc<dyn Process>;
+
+    /// Returns the bank that the clients share, if they have one.
+    fn bank(&self) -> Option<Rc<dyn Bank>> {
+        None
+    }
 
     /// Whether the clients can be paused and killed.
     fn has_processes(&self) -> bool {
@@ -42,11 +47,12 @@ pub trait Process {
 pub struct InProcess<F> {
     builder: F,
     origin: Instant,
+    bank: Rc<dyn Bank>,
 }
 
 impl<F: Fn() -> LockerBuilder> InProcess<F> {
     pub fn new(builder: F) -> Self {
-        Self { builder, origin: Instant::now() }
+        Self { builder, origin: Instant::now(), bank: Rc::new(MemoryBank::default()) }
     }
 }
 
@@ -61,10 +67,15 @@ impl<F: Fn() -> LockerBuilder> Launcher for InProcess<F> {
         let host = Host {
             now: Box::new(move || micros(origin.elapsed())),
             append: Box::new(move |entry| drop(history.send(entry))),
+            bank: self.bank(),
         };
         // The schedule's `LocalSet` owns the task.
         drop(spawn_local(workload::run((self.builder)(), role, host, commands)));
         Rc::new(sender)
+    }
+
+    fn bank(&self) -> Option<Rc<dyn Bank>> {
+        Some(Rc::clone(&self.bank))
     }
 
     fn has_processes(&self) -> bool {

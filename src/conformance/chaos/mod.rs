@@ -35,10 +35,11 @@ mod summary;
 mod plot;
 
 pub use self::{
-    check::{Excuse, Finding, Rule, check},
+    check::{Audit, Excuse, Finding, Rule, check},
     fault::{Effect, Fault},
     history::{
-        Call, ClientId, Entry, Event, History, Id, Micros, Mode, Outcome, Profile, SECOND, micros,
+        Account, Call, ClientId, Entry, Event, History, Id, Micros, Mode, Outcome, Profile, SECOND,
+        Stored, micros,
     },
     launcher::{InProcess, Launcher, Process},
     plan::{Plan, Recipe, Setting},

@@ -56,9 +56,12 @@ pub enum Recipe {
     Schedule,
     /// A job that only runs when an operator triggers it.
     Triggers,
+    /// Fenced transfers between accounts. It needs a bank, so only [`Plan::with_ledger`] adds it.
+    Ledger,
 }
 
 impl Recipe {
+    /// The recipes that a seed can draw.
     pub const ALL: [Self; 12] = [
         Self::Probe,
         Self::Run,
@@ -86,6 +89,7 @@ impl Recipe {
             Self::Tickets => "ticket",
             Self::Schedule => "scheduled",
             Self::Triggers => "triggered",
+            Self::Ledger => "ledger",
             Self::Probe | Self::ManyLocks | Self::Once => return None,
         })
     }
@@ -104,6 +108,12 @@ pub struct Plan {
     pub length: Duration,
     /// The average pause between two calls of a task.
     pub pause: Duration,
+    /// The same for the ledger.
+    #[serde(default)]
+    pub transfer_pause: Duration,
+    /// Whether to kill servers and clients in addition to the faults that the seed draws.
+    #[serde(default)]
+    pub has_extra_kills: bool,
     /// Restricts the faults to these, unless it is empty.
     pub only_faults: Vec<String>,
     /// The start of every lock's and job's name.
@@ -145,9 +155,18 @@ impl Plan {
             clients: 3,
             length: ttl * 4,
             pause: ttl / 10,
+            transfer_pause: Duration::ZERO,
+            has_extra_kills: false,
             only_faults: Vec::new(),
             prefix: String::new(),
         }
+    }
+
+    /// Adds the ledger, whose clients pause for this long on average between two transfers.
+    #[must_use]
+    pub fn with_ledger(mut self, transfer_pause: Duration) -> Self {
+        self.recipes.push(Recipe::Ledger);
+        Self { transfer_pause, ..self }
     }
 
     /// Returns the full name of the recipe's [contended lock](Recipe::lock).

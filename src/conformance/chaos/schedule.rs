@@ -2,10 +2,10 @@
 
 use std::{future::pending, time::Duration};
 
-use futures::future::{LocalBoxFuture, join_all};
+use futures::future::{LocalBoxFuture, join, join_all};
 use tokio::{
     task::LocalSet,
-    time::{Instant, sleep},
+    time::{Instant, sleep, sleep_until},
 };
 
 use super::{
@@ -54,6 +54,9 @@ const PAUSE: &str = "client pause";
 const KILL: &str = "client kill";
 const RESTART: &str = "client restart";
 const FREE: &str = "free";
+
+/// How many clients a schedule [with extra kills](Plan::has_extra_kills) kills.
+const EXTRA_CLIENT_KILLS: u32 = 2;
 
 /// Returns the faults of the deployment and of its clients.
 pub fn faults(deployment: &dyn Deployment, launcher: &dyn Launcher) -> Vec<(&'static str, Layer)> {
@@ -141,9 +144,10 @@ async fn drive(
         clients.start_all();
         faults(&clients).await;
         clients.stop_all().await;
+        clients.audit().await;
     };
     let entries = LocalSet::new().run_until(clients.record_during(entries, steps)).await;
-    History { plan: plan.clone(), profile, entries }
+    History::new(plan.clone(), profile, entries)
 }
 
 async fn count_requests(deployment: &dyn Deployment, clients: &Clients<'_>) {
@@ -162,20 +166,49 @@ struct Nemesis<'a> {
 }
 
 impl Nemesis<'_> {
-    /// Injects a random subset of `faults` for the length of the plan.
+    /// Injects faults for the length of the plan, once every client has acquired a lock.
+    async fn run(&self, faults: &[(&'static str, Layer)]) {
+        self.clients.wait_for_first_locks().await;
+        let kills_clients = self.plan.has_extra_kills && faults.contains(&(KILL, Layer::Client));
+        let kills = if kills_clients { EXTRA_CLIENT_KILLS } else { 0 };
+        join(self.inject_random(faults), self.kill_clients(kills)).await;
+    }
+
+    /// Kills `count` clients, at random times that are spread over the schedule.
+    async fn kill_clients(&self, count: u32) {
+        let dice = &Dice::new(self.plan.seed.rotate_left(16));
+        let started = Instant::now();
+        for index in 0..count {
+            let share = self.plan.length / count;
+            sleep_until(started + share * index + dice.up_to(share)).await;
+
+            // Some faults stop all clients.
+            let victim = self.clients.victim(dice);
+            if self.clients.process(victim).is_some() {
+                let Self { clients, nodes, .. } = *self;
+                let duration = Duration::ZERO;
+                self.inject(&Stage { name: KILL, clients, nodes, dice, duration, victim }).await;
+            }
+        }
+    }
+
+    /// Injects a random subset of `faults`.
     ///
     /// Half of the seeds inject one fault at a time with long rests, so that the checker can excuse
     /// few violations. The others inject server, network and client faults concurrently.
-    async fn run(&self, faults: &[(&'static str, Layer)]) {
+    async fn inject_random(&self, faults: &[(&'static str, Layer)]) {
         // The seed is inverted so that these draws differ from those that chose the plan.
         let dice = Dice::new(!self.plan.seed);
         let enabled_percent = dice.pick(&[5, 15, 40]);
 
         // The guaranteed faults depend on the seed. They are always enabled, and are injected first.
-        let guaranteed = guaranteed_faults(faults, self.plan.seed);
+        let mut guaranteed = guaranteed_faults(faults, self.plan.seed);
+        if self.plan.has_extra_kills && self.plan.seed % 2 == 0 {
+            guaranteed.extend(any_crash(faults, &dice));
+            guaranteed.rotate_right(1);
+        }
         let mut enabled = faults.to_vec();
         enabled.retain(|(name, _)| dice.chance(enabled_percent) || guaranteed.contains(name));
-        self.clients.wait_for_first_locks().await;
 
         let is_one_at_a_time = dice.chance(50);
         if is_one_at_a_time {
@@ -237,15 +270,14 @@ impl Nemesis<'_> {
 
         match stage.name {
             PAUSE => {
-                let Some(process) = clients.process(victim) else { return };
-                let _fault = stage.begin_for_victim(&stage.all_nodes(), &[Effect::Stall]);
-                process.set_paused(true);
-
-                // If the paused client holds a file lock, it stalls all other clients too.
-                let is_blocked = self.deployment.is_blocked().await;
-                let _all = is_blocked.then(|| stage.begin(&stage.all_nodes(), &[Effect::Stall]));
-                stage.wait().await;
-                process.set_paused(false);
+                let wait = async {
+                    // If the paused client holds a file lock, it stalls all other clients too.
+                    let is_blocked = self.deployment.is_blocked().await;
+                    let _all =
+                        is_blocked.then(|| stage.begin(&stage.all_nodes(), &[Effect::Stall]));
+                    stage.wait().await;
+                };
+                stage.pause_victim(wait).await;
             }
             KILL => {
                 let _fault = stage.begin_for_victim(no_nodes, &[Effect::Killed]);
@@ -271,4 +303,11 @@ fn guaranteed_faults(faults: &[(&'static str, Layer)], seed: u64) -> Vec<&'stati
     let offset = usize::try_from(seed % (1 << 30)).unwrap() * 2;
     let rotated = faults.iter().cycle().skip(offset % faults.len().max(1));
     rotated.take(2).map(|(name, _)| *name).collect()
+}
+
+/// Draws a fault that kills a server, if the deployment has one.
+fn any_crash(faults: &[(&'static str, Layer)], dice: &Dice) -> Option<&'static str> {
+    let names = faults.iter().map(|(name, _)| *name);
+    let crashes: Vec<_> = names.filter(|name| name.ends_with("crash")).collect();
+    (!crashes.is_empty()).then(|| dice.pick(&crashes))
 }

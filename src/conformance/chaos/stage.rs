@@ -95,6 +95,15 @@ impl<'a> Stage<'a> {
         (first..first + count).map(|node| node % self.nodes).collect()
     }
 
+    /// Pauses the victim's process while `wait` runs.
+    pub async fn pause_victim(&self, wait: impl Future<Output = ()>) {
+        let Some(process) = self.clients.process(self.victim) else { return };
+        let _fault = self.begin_for_victim(&self.all_nodes(), &[Effect::Stall]);
+        process.set_paused(true);
+        wait.await;
+        process.set_paused(false);
+    }
+
     /// Shuts down the victim, and starts a client that has never seen the servers.
     pub async fn replace_victim(&self) {
         self.clients.stop_and_replace(self.victim).await;

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    check::{Finding, failed_probes},
+    check::{Audit, Finding, failed_probes, is_audited},
     exposure,
     history::{Call, Event, History, Micros, SECOND},
     plan::{Plan, Recipe, Setting},
@@ -56,6 +56,12 @@ pub struct Summary {
     pub contended_grants: u64,
     /// The servers and clients that were killed.
     pub kills: u64,
+    /// The acknowledged transfers in the ledgers that were audited.
+    #[serde(default)]
+    pub transfers: usize,
+    /// The writes to those ledgers that their fence rejected.
+    #[serde(default)]
+    pub stale_writes: usize,
     /// The longest time from the end of the faults until every client had a lock, with default settings.
     pub longest_recovery: Micros,
     /// The violations without an excuse.
@@ -99,6 +105,10 @@ impl Summary {
         summary.longest_outage = longest_outage(history);
         summary.contended_grants = exposure::contended_grants(history);
         summary.kills = exposure::kills(history);
+        if let Some(audit) = Audit::of(history).filter(|_| is_audited(history)) {
+            summary.transfers = audit.acknowledged;
+            summary.stale_writes = audit.rejected;
+        }
 
         // Recovery times are compared across schedules, and other settings can change the TTL.
         if history.plan.setting == Setting::Default {
@@ -113,6 +123,8 @@ impl Summary {
         self.grants += other.grants;
         self.contended_grants += other.contended_grants;
         self.kills += other.kills;
+        self.transfers += other.transfers;
+        self.stale_writes += other.stale_writes;
         self.longest_recovery = self.longest_recovery.max(other.longest_recovery);
         self.violations += other.violations;
         self.longest_outage = self.longest_outage.max(other.longest_outage);
@@ -178,6 +190,13 @@ impl fmt::Display for Summary {
             f,
             "{schedules} schedules, {seconds} s, {grants} grants, {violations} violations, \
              longest outage {outage} s"
+        )?;
+
+        let Self { contended_grants, kills, transfers, stale_writes, .. } = self;
+        write!(
+            f,
+            "\n  exposure: {contended_grants} contended grants, {kills} kills, \
+             {transfers} audited transfers, {stale_writes} stale writes rejected"
         )?;
 
         let tables = [&self.faults, &self.outcomes, &self.excuses];

@@ -1,7 +1,10 @@
 //! The program behind `docker/chaos`: one schedule of the fault search on five containers.
 //!
 //! It has the workload, client processes and checker of `tests/chaos`, but its faults follow a
-//! [script], and it needs no optional feature. `SEED` selects the workload's random choices.
+//! [script], and it needs no optional feature. A sixth container stores two ledgers: the workload's,
+//! and one under [rslock](redlock).
+//!
+//! `SEED` selects the workload's random choices. `CHAOS_RESULTS=1` copies the timeline to `docs`.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -15,6 +18,8 @@
 
 #[path = "../../support/mod.rs"]
 mod support;
+#[path = "../bank.rs"]
+mod bank;
 #[path = "../worker.rs"]
 mod worker;
 #[path = "../processes.rs"]
@@ -26,6 +31,7 @@ mod docker;
 mod node;
 
 mod quorum;
+mod redlock;
 mod script;
 mod verdict;
 
@@ -37,7 +43,7 @@ use std::{
     time::Duration,
 };
 
-use quorumlock::conformance::chaos::{self, History, Plan, Profile, Recipe};
+use quorumlock::conformance::chaos::{self, Audit, History, Plan, Profile, Recipe};
 use tokio::{
     runtime,
     signal::unix::{SignalKind, signal},
@@ -50,7 +56,7 @@ use self::{
 
 fn main() -> ExitCode {
     if env::args().nth(1).is_some_and(|argument| argument == worker::ARGUMENT) {
-        return worker::main();
+        return worker::main(redlock::run);
     }
 
     let seed = match env::var("SEED") {
@@ -64,32 +70,39 @@ fn main() -> ExitCode {
         pause: Duration::from_millis(200),
         ..Plan::draw(seed, &[])
     };
-    let Some(history) = run(&plan) else {
+    let Some((mut history, redlock)) = run(&plan.with_ledger(Duration::from_millis(5))) else {
         println!("interrupted; the containers have been removed");
         return ExitCode::from(130);
     };
 
+    history.record_commit();
     let findings = chaos::check(&history);
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("docker-chaos-{seed}.svg"));
     fs::write(&path, chaos::timeline(&history, &findings)).unwrap();
     fs::write(path.with_extension("jsonl"), history.to_json_lines()).unwrap();
-    verdict::print(&history, &findings, &path)
+    if env::var("CHAOS_RESULTS").is_ok_and(|value| value == "1") {
+        let published = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/chaos-timeline.svg");
+        fs::copy(&path, published).unwrap();
+    }
+    verdict::print(&history, &findings, &redlock, &path)
 }
 
-/// Returns `None` after SIGINT or SIGTERM. The clients and the containers end when they are dropped.
-fn run(plan: &Plan) -> Option<History> {
+/// Returns the history and the audit of rslock's ledger, or `None` after SIGINT or SIGTERM.
+/// The clients and the containers end when they are dropped.
+fn run(plan: &Plan) -> Option<(History, Audit)> {
     let schedule = async {
         println!(
-            "starting {NODES} Redis containers and {CLIENTS} clients, with seed {}",
+            "starting {NODES} Redis containers for the locks, one for the ledgers, and {CLIENTS} clients, with seed {}",
             plan.seed
         );
         let quorum = Quorum::start();
-        let processes = Processes::new(|role| quorum.nodes_for(role), None);
+        let processes = Processes::new(|role| quorum.nodes_for(role), quorum.bank_url(), None);
         let profile = Profile::new("five Redis containers", NODES, plan.ttl);
-        chaos::run_script(profile, &processes, plan, async |stage| {
+        let history = chaos::run_script(profile, &processes, plan, async |stage| {
             script::run(&quorum, stage, plan.ttl).await;
         })
-        .await
+        .await;
+        (history, redlock::audit(&quorum.bank_url()).await)
     };
 
     let runtime = runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -100,7 +113,7 @@ fn run(plan: &Plan) -> Option<History> {
             biased;
             _ = interrupt.recv() => None,
             _ = terminate.recv() => None,
-            history = Box::pin(schedule) => Some(history),
+            result = Box::pin(schedule) => Some(result),
         }
     })
 }

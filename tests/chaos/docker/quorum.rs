@@ -1,4 +1,4 @@
-//! Five containers without persistence, and a proxy from each client to each of them.
+//! Five containers without persistence, a proxy from each client to each of them, and the bank.
 
 use quorumlock::conformance::chaos::{ClientId, workload::Role};
 use tempfile::TempDir;
@@ -16,6 +16,8 @@ pub(crate) const CLIENTS: usize = 3;
 pub(crate) struct Quorum {
     links: [[Proxy; NODES]; CLIENTS],
     pub(crate) nodes: [Node; NODES],
+    /// Stores the ledgers. No fault affects it.
+    pub(crate) bank: Node,
     _dir: TempDir,
 }
 
@@ -23,11 +25,16 @@ impl Quorum {
     pub(crate) fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let runtime = Runtime::Docker(Image::find().expect("an image; run docker/chaos"));
-        let nodes = std::array::from_fn(|index| {
-            Node::start(&runtime, dir.path().join(index.to_string()), Persistence::None.config())
-        });
+        let start =
+            |name: &str| Node::start(&runtime, dir.path().join(name), Persistence::None.config());
+        let nodes = std::array::from_fn(|index| start(&index.to_string()));
+        let bank = start("bank");
         let links = std::array::from_fn(|_| nodes.each_ref().map(|node| Proxy::start(node.port())));
-        Self { links, nodes, _dir: dir }
+        Self { links, nodes, bank, _dir: dir }
+    }
+
+    pub(crate) fn bank_url(&self) -> String {
+        format!("redis://127.0.0.1:{}", self.bank.port())
     }
 
     /// Each client has other addresses for the nodes, so they need names.

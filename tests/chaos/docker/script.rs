@@ -13,7 +13,9 @@ use quorumlock::conformance::chaos::{
 use tokio::time::{Instant, sleep};
 
 use crate::{
+    bank::{self, TRAP, TRAPPED},
     quorum::{CLIENTS, NODES, Quorum},
+    redlock,
     support::Reply,
 };
 
@@ -22,6 +24,8 @@ const READ_THE_LOCK: &str = "GET quorumlock:lock:held";
 
 /// Enough for a client to reconnect and to request the lock several times.
 const STEP: Duration = Duration::from_secs(3);
+
+const LEDGERS: [&str; 2] = [bank::LEDGER, redlock::LEDGER];
 
 const QUORUM: usize = NODES / 2 + 1;
 
@@ -34,6 +38,7 @@ pub(crate) async fn run(quorum: &Quorum, stage: &Stage<'_>, ttl: Duration) {
         let began = Instant::now();
         script.fail_a_minority(ttl).await;
         script.split_the_clients().await;
+        script.freeze_a_holder_before_its_write(ttl).await;
         script.kill_a_majority_behind_a_partition(ttl).await;
         round = began.elapsed();
     }
@@ -68,6 +73,39 @@ impl<'a> Script<'a> {
         sleep(STEP).await;
         self.heal(faults);
         sleep(STEP / 3).await;
+    }
+
+    /// No lock can stop this holder's write, which comes after its lock has expired. Only a fence can.
+    async fn freeze_a_holder_before_its_write(&self, ttl: Duration) {
+        let bank = &self.quorum.bank;
+        let mut stage = self.stage.named("frozen holder");
+        stage.victim = stage.dice.pick(&clients());
+
+        // The client stops after its next read of each ledger.
+        bank.run(&format!("SET {TRAP} {}", stage.victim));
+        let is_trapped = |ledger: &str| {
+            bank.try_run(&format!("SISMEMBER {TRAPPED} {ledger}")) == Some(Reply::Int(1))
+        };
+        poll(ttl / 2, || LEDGERS.into_iter().all(is_trapped)).await;
+        let ledgers: Vec<_> = LEDGERS.into_iter().filter(|ledger| is_trapped(ledger)).collect();
+        self.print(&format!(
+            "client {} is frozen between its read and its write, holding the ledger lock of: {}",
+            stage.victim,
+            ledgers.join(", ")
+        ));
+
+        let first_account = |ledger: &str| bank.try_run(&format!("GET {ledger}:account:0"));
+        let before: Vec<_> =
+            ledgers.iter().map(|ledger| (*ledger, first_account(ledger))).collect();
+        let wait_for_other_holders = async {
+            bank.run(&format!("DEL {TRAP} {TRAPPED}"));
+            poll(ttl * 2, || before.iter().all(|(ledger, old)| first_account(ledger) != *old))
+                .await;
+            sleep(STEP / 3).await;
+        };
+        stage.pause_victim(wait_for_other_holders).await;
+        self.print("  thaw the client, which now writes");
+        sleep(STEP).await;
     }
 
     /// The rivals find the lock free on a quorum while it is valid. Only the quarantine stops them.
@@ -156,6 +194,14 @@ impl<'a> Script<'a> {
 
     fn print(&self, text: &str) {
         println!("{:5.1} s  {text}", self.started.elapsed().as_secs_f64());
+    }
+}
+
+/// Waits until the condition holds, or for `limit`.
+async fn poll(limit: Duration, is_done: impl Fn() -> bool) {
+    let deadline = Instant::now() + limit;
+    while !is_done() && Instant::now() < deadline {
+        sleep(Duration::from_millis(50)).await;
     }
 }
 

@@ -14,6 +14,8 @@ mod plan;
 mod history;
 #[path = "../../../src/conformance/chaos/workload/mod.rs"]
 mod workload;
+#[path = "../bank.rs"]
+mod bank;
 #[path = "../worker.rs"]
 mod worker;
 
@@ -29,5 +31,5 @@ mod conformance {
 }
 
 fn main() -> std::process::ExitCode {
-    worker::main()
+    worker::main(async |_| ())
 }

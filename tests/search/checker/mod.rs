@@ -24,7 +24,7 @@ fn script(nodes: usize) -> Script {
     let plan = Plan { recipes: vec![Recipe::Probe], ..Plan::draw(0, &[]) };
     let profile = Profile { is_virtual: true, ..Profile::new("script", nodes, plan.ttl) };
     let started = || Event::Started { is_released: false };
-    let script = Script(History { plan, profile, entries: Vec::new() });
+    let script = Script(History::new(plan, profile, Vec::new()));
     script.at(0, 1, started()).at(0, 2, started()).probe(0, 1, true).probe(0, 2, true)
 }
 

@@ -8,6 +8,7 @@ mod faults;
 mod holds;
 mod assumptions;
 mod exclusion;
+mod ledger;
 mod tickets;
 mod jobs;
 mod survival;
@@ -21,10 +22,11 @@ use std::{
     fmt::{self, Write},
 };
 
-pub use self::excuse::Excuse;
+pub use self::{excuse::Excuse, ledger::Audit};
 pub(super) use self::{
     faults::Faults,
     holds::{Hold, holds},
+    ledger::is_audited,
     progress::{Progress, failed_probes, recovery_limit},
 };
 use super::history::{ClientId, Entry, Event, History, Id, Micros, SECOND, micros};
@@ -35,6 +37,8 @@ pub enum Rule {
     /// Valid guards do not overlap, except for readers and up to the number of permits.
     Exclusion,
     IncreasingTokens,
+    /// The total of the accounts is unchanged, and every acknowledged transfer is stored exactly once.
+    Ledger,
     /// A release returns `Ok` only if no other client has held the lock in the meantime.
     ReleaseResult,
     /// A call does not return a guard that has expired.
@@ -93,6 +97,7 @@ pub fn check(history: &History) -> Vec<Finding> {
     };
     let checks = [
         exclusion::check,
+        ledger::check,
         tickets::check,
         jobs::check,
         survival::check,
@@ -188,7 +193,8 @@ impl fmt::Display for Finding {
 
 /// Whether every excerpt shows the entry: a step of the runner, a fault, or a client's start or stop.
 fn is_background(entry: &Entry) -> bool {
-    let is_runner_step = entry.client == 0 && !matches!(entry.event, Event::Requests(_));
+    let is_runner_step =
+        entry.client == 0 && !matches!(entry.event, Event::Requests(_) | Event::Audited(_));
     is_runner_step
         || matches!(
             entry.event,

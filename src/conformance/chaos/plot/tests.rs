@@ -8,7 +8,8 @@ fn history(events: impl IntoIterator<Item = (Micros, ClientId, Event)>) -> Histo
     let entries = events.into_iter().map(|(at, client, event)| Entry { at, client, event });
     let mut entries: Vec<_> = entries.collect();
     entries.sort_by_key(|entry| entry.at);
-    History { profile: Profile::new("<&>\0", 1, plan.ttl), plan, entries }
+    let profile = Profile::new("<&>\0", 1, plan.ttl);
+    History::new(plan, profile, entries)
 }
 
 fn grant(lock: &str, hold: (ClientId, u32), since: Micros, until: Micros) -> (u64, u32, Event) {

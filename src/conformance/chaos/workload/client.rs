@@ -14,7 +14,7 @@ use super::{
         history::{Call, Entry, Event, Id, Micros, Outcome},
         plan::Plan,
     },
-    Host, Role,
+    Bank, Host, Role,
     dice::Dice,
     spawned::Work,
 };
@@ -51,6 +51,10 @@ impl Client {
 
     pub(super) fn plan(&self) -> &Plan {
         &self.role.plan
+    }
+
+    pub(super) fn bank(&self) -> Option<&dyn Bank> {
+        self.host.bank.as_deref()
     }
 
     pub(super) fn now(&self) -> Micros {

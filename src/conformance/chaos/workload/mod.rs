@@ -7,9 +7,10 @@ mod hold;
 mod locks;
 mod tickets;
 mod jobs;
+mod ledger;
 mod operator;
 
-use std::time::Duration;
+use std::{rc::Rc, time::Duration};
 
 use futures::{FutureExt, StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
@@ -19,7 +20,10 @@ use tokio::{
 };
 
 use self::client::Client;
-pub use self::dice::Dice;
+pub use self::{
+    dice::Dice,
+    ledger::{ACCOUNTS, Accounts, Bank, MemoryBank, transfer},
+};
 use super::{
     history::{ClientId, Entry, Event, Id, Micros, SECOND},
     plan::{Plan, Recipe, Setting},
@@ -37,11 +41,13 @@ pub struct Role {
     pub plan: Plan,
 }
 
-/// The clock and the history of the process that runs a client.
+/// The clock, the history and the bank of the process that runs a client.
 pub struct Host {
     pub now: Box<dyn Fn() -> Micros>,
     /// Must not buffer the entry in the process, which can be killed.
     pub append: Box<dyn Fn(Entry)>,
+    /// Required for [`Recipe::Ledger`].
+    pub bank: Option<Rc<dyn Bank>>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -169,6 +175,7 @@ fn tasks(client: &Client, recipe: Recipe) -> Vec<LocalBoxFuture<'_, ()>> {
             vec![client.repeat(operator::trigger), client.repeat(jobs::rare)]
         }
         Recipe::Triggers => vec![client.repeat(jobs::rare)],
+        Recipe::Ledger => vec![ledger::run(client).boxed_local()],
     }
 }
 

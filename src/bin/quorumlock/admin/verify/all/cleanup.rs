@@ -110,7 +110,7 @@ mod tests {
         let builder = Locker::builder().new_fleet().wait_timeout(Duration::from_secs(1));
         let locker = builder.sim_client(&cluster.client()).connect().await.unwrap();
         let plan = Plan { ttl, ..Plan::with_all_recipes(0) };
-        let history = History { profile: Profile::new("test", 1, ttl), plan, entries: vec![] };
+        let history = History::new(plan, Profile::new("test", 1, ttl), vec![]);
         cluster.freeze(0);
         assert!(!remove_leftovers(&locker, &history).await);
         let recover = async {

@@ -46,6 +46,7 @@ fn is_unconditional(rule: Rule) -> bool {
         | Rule::TicketResumesOnce
         | Rule::WorkEndsWithGuard
         | Rule::WorkIsNotSkipped
+        | Rule::Ledger
         | Rule::Readiness => true,
         // The guarantees allow a fault to break these rules. `INCIDENTS` names them for the report.
         Rule::JobRunsOnce
@@ -172,8 +173,12 @@ mod tests {
     #[test]
     fn probes_alone_are_inconclusive() {
         let plan = Plan::with_all_recipes(0);
-        let history =
-            &History { profile: Profile::new("test", 1, plan.ttl), plan, entries: vec![] };
+        let history = &History {
+            profile: Profile::new("test", 1, plan.ttl),
+            plan,
+            commit: None,
+            entries: vec![],
+        };
         let mut verdict = Verdict { violations: vec![], doubts: vec![] };
         Findings { history, all: vec![] }.add_to(&mut verdict);
         assert_eq!(verdict.result().1, "inconclusive");

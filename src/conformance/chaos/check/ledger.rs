@@ -1,0 +1,121 @@
+//! Audits the ledger. The result depends on no timestamp and no hold, and has no excuses.
+//!
+//! Only a repeated token can get past the fence. A schedule is therefore not audited if it has a fault
+//! after which the manual lets tokens repeat, which is one with [`Effect::UndetectedLoss`].
+
+use std::{collections::BTreeMap, fmt};
+
+use super::{
+    super::{
+        fault::Effect,
+        history::{Account, Event, History, Id, Stored},
+        plan::Recipe,
+    },
+    Facts, Finding, Rule,
+};
+
+/// A comparison of the final accounts with the replies that the clients received.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Audit {
+    pub acknowledged: usize,
+    /// The writes that the fence rejected.
+    pub rejected: usize,
+    /// The acknowledged transfers that are missing from an account.
+    pub lost: usize,
+    /// The other transfers that are stored in part, more than once, or despite their rejection.
+    pub invalid: usize,
+    /// The change in the total of the balances.
+    pub difference: i64,
+}
+
+impl Audit {
+    /// A transfer without a definite reply may be stored or not.
+    pub fn new(replies: impl IntoIterator<Item = (Id, Stored)>, accounts: &[Account]) -> Self {
+        let opening_balance = Account::default().balance;
+        let difference = accounts.iter().map(|account| account.balance - opening_balance).sum();
+        let mut audit = Self { difference, ..Self::default() };
+
+        // A transfer is stored once if it has two entries: one in each of its accounts.
+        let mut entries = BTreeMap::<&str, usize>::new();
+        for name in accounts.iter().flat_map(|account| account.journal.split_whitespace()) {
+            *entries.entry(name).or_default() += 1;
+        }
+
+        for (transfer, stored) in replies {
+            let name = Account::transfer_name(transfer);
+            let count = entries.get(name.as_str()).copied().unwrap_or_default();
+            match stored {
+                Stored::Yes if count < 2 => {
+                    audit.acknowledged += 1;
+                    audit.lost += 1;
+                    entries.remove(name.as_str());
+                }
+                Stored::Yes => audit.acknowledged += 1,
+                Stored::Stale => {
+                    audit.rejected += 1;
+                    audit.invalid += usize::from(entries.remove(name.as_str()).is_some());
+                }
+                Stored::Unknown => {}
+            }
+        }
+
+        audit.invalid += entries.values().filter(|count| **count != 2).count();
+        audit
+    }
+
+    /// Returns `None` if the history lacks the final accounts.
+    pub fn of(history: &History) -> Option<Self> {
+        let events = || history.entries.iter().map(|entry| &entry.event);
+        let accounts = events().find_map(|event| {
+            let Event::Audited(accounts) = event else { return None };
+            Some(accounts)
+        })?;
+        let replies = events().filter_map(|event| {
+            let Event::Transferred { hold, stored } = *event else { return None };
+            Some((hold, stored))
+        });
+        Some(Self::new(replies, accounts))
+    }
+
+    pub fn is_correct(&self) -> bool {
+        self.lost == 0 && self.invalid == 0 && self.difference == 0
+    }
+}
+
+impl fmt::Display for Audit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { acknowledged, lost, invalid, difference, .. } = self;
+        write!(f, "{acknowledged} transfers acknowledged, {lost} lost, ")?;
+        if *invalid > 0 {
+            write!(f, "{invalid} stored wrongly, ")?;
+        }
+        if *difference == 0 {
+            write!(f, "total unchanged")
+        } else {
+            write!(f, "total changed by {difference:+}")
+        }
+    }
+}
+
+/// Whether the schedule has a ledger, and no fault that lets tokens repeat.
+pub(in super::super) fn is_audited(history: &History) -> bool {
+    let may_repeat_tokens = history.entries.iter().any(|entry| {
+        matches!(&entry.event, Event::FaultBegan { fault, .. } if fault.has(Effect::UndetectedLoss))
+    });
+    history.plan.recipes.contains(&Recipe::Ledger) && !may_repeat_tokens
+}
+
+pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
+    let history = facts.history;
+    if !is_audited(history) {
+        return Vec::new();
+    }
+
+    let text = match Audit::of(history) {
+        Some(audit) if audit.is_correct() => return Vec::new(),
+        Some(audit) => audit.to_string(),
+        None => "the accounts could not be read".to_owned(),
+    };
+    let finding = Finding::new(Rule::Ledger, (0, history.end()), text);
+    vec![finding.of_lock(&history.plan.lock(Recipe::Ledger))]
+}

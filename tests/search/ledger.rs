@@ -1,0 +1,104 @@
+//! The ledger's audit, and its result with and without a fence.
+
+use std::rc::Rc;
+
+use futures::future::LocalBoxFuture;
+use quorumlock::{
+    FencingToken,
+    conformance::chaos::{
+        self, Account, Audit, History, Id, Plan, Recipe, Rule, Stored,
+        workload::{Accounts, Bank, MemoryBank},
+    },
+};
+
+use crate::{redis::Redis, support::timing::SECOND};
+
+const TRANSFER: Id = (1, 7);
+
+/// Audits two accounts to which `TRANSFER` has added these amounts.
+fn audit(reply: Option<Stored>, debits: &[i64], credits: &[i64]) -> Audit {
+    let account = |amounts: &[i64]| {
+        amounts.iter().fold(Account::default(), |account, amount| account.after(TRANSFER, *amount))
+    };
+    Audit::new(reply.map(|reply| (TRANSFER, reply)), &[account(debits), account(credits)])
+}
+
+#[test]
+fn acknowledged_transfer_must_be_stored_exactly_once() {
+    let acknowledged = |debits, credits| audit(Some(Stored::Yes), debits, credits);
+    assert!(acknowledged(&[-5], &[5]).is_correct());
+    assert_eq!(acknowledged(&[], &[]).lost, 1);
+    assert_eq!(acknowledged(&[-5, -5], &[5, 5]).invalid, 1);
+    assert!(!acknowledged(&[-5], &[6]).is_correct());
+
+    let half = acknowledged(&[-5], &[]);
+    assert_eq!(half.to_string(), "1 transfers acknowledged, 1 lost, total changed by -5");
+}
+
+#[test]
+fn transfer_without_a_reply_may_be_stored_but_not_in_part() {
+    for reply in [None, Some(Stored::Unknown)] {
+        assert!(audit(reply, &[], &[]).is_correct() && audit(reply, &[-5], &[5]).is_correct());
+        assert_eq!(audit(reply, &[0], &[]).invalid, 1);
+    }
+}
+
+#[test]
+fn rejected_transfer_must_not_be_stored() {
+    assert!(audit(Some(Stored::Stale), &[], &[]).is_correct());
+    assert!(!audit(Some(Stored::Stale), &[-5], &[5]).is_correct());
+}
+
+/// Accepts every token.
+#[derive(Default)]
+struct Unfenced(MemoryBank);
+
+impl Bank for Unfenced {
+    fn claim(&self, _: FencingToken) -> LocalBoxFuture<'_, Stored> {
+        self.0.claim(FencingToken::new(1))
+    }
+
+    fn read(&self) -> LocalBoxFuture<'_, Option<Accounts>> {
+        self.0.read()
+    }
+
+    fn write(&self, changes: [(usize, Account); 2], _: FencingToken) -> LocalBoxFuture<'_, Stored> {
+        self.0.write(changes, FencingToken::new(1))
+    }
+}
+
+/// Runs the ledger while an operator keeps freeing its lock.
+async fn run_under_forced_releases(bank: Rc<dyn Bank>) -> History {
+    let plan = Plan {
+        recipes: vec![Recipe::Probe],
+        length: SECOND * 120,
+        only_faults: vec!["free".to_owned()],
+        ..Plan::draw(2, &[])
+    };
+    let plan = plan.with_ledger(SECOND * 4);
+    let mut redis = Redis::new(&plan);
+    redis.processes.bank = bank;
+    chaos::run(&redis, &redis.processes, &plan).await.0
+}
+
+fn violations(history: &History) -> Vec<Rule> {
+    let findings = chaos::check(history).into_iter();
+    findings.filter(|finding| finding.excuse.is_none()).map(|finding| finding.rule).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn fence_protects_the_ledger_from_forced_releases() {
+    let mut history = run_under_forced_releases(Rc::new(MemoryBank::default())).await;
+    let audit = Audit::of(&history).unwrap();
+    assert!(audit.rejected > 0 && audit.acknowledged > 10, "{audit:?}");
+    assert_eq!(violations(&history), []);
+
+    history.entries.retain(|entry| !matches!(entry.event, chaos::Event::Audited(_)));
+    assert_eq!(violations(&history), [Rule::Ledger], "a missing audit must not pass");
+}
+
+#[tokio::test(start_paused = true)]
+async fn lock_alone_does_not_protect_the_ledger_from_forced_releases() {
+    let history = run_under_forced_releases(Rc::new(Unfenced::default())).await;
+    assert_eq!(violations(&history), [Rule::Ledger]);
+}

@@ -91,3 +91,23 @@ fn mutants_that_break_safety_lie_in_trusted_code() {
     assert!(outside.is_empty(), "move these decisions into the core: {outside:?}");
     assert!(untested.keys().eq([&"Row"]), "rows without a mutant: {:?}", untested.keys());
 }
+
+#[test]
+fn only_trusted_code_vouches_to_the_core() {
+    let sources = sources(root());
+    let core = Path::new(REDIS).join("safety");
+    for (call, trusted) in [
+        ("into_sent", &["driver/in_flight/exchange.rs"][..]),
+        ("reply.confirmed(", &["driver/in_flight/mod.rs", "driver/worker/outcomes.rs"]),
+        (".for_lineage(", &["driver/tickets.rs"]),
+        ("Ended::by_shutdown(", &["quorum/acquiring.rs"]),
+    ] {
+        let callers = sources.iter().filter(|source| {
+            let code = source.text.split("\n#[cfg(test)]").next().unwrap();
+            code.contains(call) && !source.path.starts_with(&core)
+        });
+        let callers: Vec<_> = callers.map(|source| source.path.clone()).collect();
+        let trusted: Vec<_> = trusted.iter().map(|path| Path::new(REDIS).join(path)).collect();
+        assert_eq!(callers, trusted, "{call}");
+    }
+}

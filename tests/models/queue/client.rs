@@ -100,7 +100,7 @@ impl State {
             }
             Event::Read => {
                 if !self.inbox.is_empty() {
-                    self.lease.record_vote(&self.inbox.remove(0));
+                    self.lease.record_vote(&self.inbox.remove(0).confirmed(Ok(())));
                 }
             }
             Event::Hold { now } => {

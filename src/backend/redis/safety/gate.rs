@@ -247,8 +247,9 @@ impl Gate {
         sent_with: &MarkerId,
         now: Moment,
     ) -> Option<Cleared> {
-        let Request { operation, stamp, vote } = extension.clone();
-        let (Operation::Extend { key, owner, ttl_ms }, Some(vote)) = (operation, vote) else {
+        let Request { ref operation, stamp, vote } = *extension;
+        let (Operation::Extend { key, owner, ttl_ms }, Some(vote)) = (operation.clone(), vote)
+        else {
             return None;
         };
         let is_same_quarantine =

@@ -148,7 +148,7 @@ impl LeaseState {
 
     /// Records the reply to a request for a vote. Returns `false` if it is stale.
     pub(crate) fn record_vote(&mut self, reply: &Reply) -> bool {
-        self.is_own(reply) && self.votes.record_vote(reply)
+        self.accepts(reply) && self.votes.record_vote(reply)
     }
 
     /// Marks the nodes that have not replied to a request for their vote as failed.
@@ -188,7 +188,7 @@ impl LeaseState {
     }
 
     pub(crate) fn record_raise(&mut self, reply: &Reply) {
-        if self.is_own(reply) {
+        if self.accepts(reply) {
             self.votes.record_raise(reply);
         }
     }
@@ -263,7 +263,7 @@ impl LeaseState {
 
     /// Records the reply to a renewal, which has arrived by `now`.
     pub(crate) fn record_renewal(&mut self, reply: &Reply, now: Moment) {
-        if self.is_own(reply) {
+        if self.accepts(reply) {
             self.votes.record_renewal(reply, now);
         }
     }
@@ -382,8 +382,8 @@ impl LeaseState {
         &self.votes
     }
 
-    fn is_own(&self, reply: &Reply) -> bool {
-        reply.stamp.owner == self.owner
+    fn accepts(&self, reply: &Reply) -> bool {
+        reply.stamp.owner == self.owner && !reply.lacks_confirmation()
     }
 
     fn stamp(&self, node: usize, sent: Moment, purpose: Purpose) -> Stamp {

@@ -8,6 +8,7 @@
 //! 2. The node's [`Gate`] clears it for sending, if [`admission`] permits that and no request of the
 //!    [`Waiters`] is in doubt.
 //! 3. [`decode`] checks that the node's response belongs to it, and [`Sent`] turns that into a [`Reply`].
+//!    A success must then be [confirmed](Reply::confirmed).
 //! 4. The `LeaseState` records the reply in its [`votes`], and derives its validity and token from them.
 
 pub(crate) mod tally;

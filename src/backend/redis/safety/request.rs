@@ -9,11 +9,11 @@ use std::time::Duration;
 use crate::{
     backend::redis::protocol::Operation,
     runtime::Moment,
-    types::{FencingToken, Key, NodeFailure, Outcome, OwnerId, TicketId},
+    types::{Answer, FencingToken, Key, NodeFailure, Outcome, OwnerId, TicketId},
 };
 
 /// An operation for the node that the stamp names.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Request {
     pub(super) operation: Operation,
     pub(super) stamp: Stamp,
@@ -57,7 +57,7 @@ impl Request {
     /// - If that ID is outdated, the node refuses the request, and the driver reads the new lineage.
     /// - If it is current, the node reports the ticket as missing, which is then the right answer.
     pub(crate) fn for_lineage(&self, current: Option<u64>) -> Self {
-        let mut request = self.clone();
+        let mut request = Self { operation: self.operation.clone(), ..*self };
         if let Operation::Resume { owner, epoch: lineage, .. } = &mut request.operation {
             if current != Some(*lineage) {
                 let TicketId(issued) = TicketId::of(*owner);
@@ -140,7 +140,7 @@ impl Stamp {
     }
 
     pub(super) fn reply(self, outcome: Outcome) -> Reply {
-        Reply { stamp: self, outcome, later: Duration::ZERO }
+        Reply { stamp: self, outcome, later: Duration::ZERO, is_confirmed: false }
     }
 }
 
@@ -152,12 +152,28 @@ pub(crate) struct Reply {
     pub(super) outcome: Outcome,
     /// For a hand-off, the time from the request to the start of the vote. Otherwise zero.
     pub(super) later: Duration,
+    /// Whether the server is known to have been the master. A success only counts if it is.
+    pub(super) is_confirmed: bool,
 }
 
 impl Reply {
     /// Returns a reply that no lease records, such as that to a release.
     pub(crate) fn unrecorded(node: usize, outcome: Outcome) -> Self {
         Stamp::unrecorded(node).reply(outcome)
+    }
+
+    /// Applies the result of checking, after this reply, that its server is still the master. A
+    /// standalone server passes without a check.
+    pub(crate) fn confirmed(self, check: Result<(), NodeFailure>) -> Self {
+        match check {
+            Ok(()) => Self { is_confirmed: true, ..self },
+            Err(failure) => self.fail(failure),
+        }
+    }
+
+    /// Whether this is a success that a deposed master may have sent.
+    pub(super) fn lacks_confirmation(&self) -> bool {
+        !self.is_confirmed && matches!(self.outcome, Ok(Answer::Done | Answer::Counted(_)))
     }
 
     /// Replaces the outcome with a failure.

@@ -80,7 +80,7 @@ impl<T> Waiters<T> {
         let Waiting { stamp, reply_to, .. } = self.waiting.remove(owner)?;
         let later = waited.saturating_sub(drift.over(waited));
         let outcome = Ok(token.map_or(Answer::Done, Answer::Counted));
-        Some((reply_to, Reply { stamp, outcome, later: later.min(now.since(stamp.sent)) }))
+        Some((reply_to, Reply { later: later.min(now.since(stamp.sent)), ..stamp.reply(outcome) }))
     }
 
     /// Removes and returns all waiters, because their connection can deliver no more hand-offs.

@@ -161,7 +161,7 @@ impl<N: Node> Worker<N> {
         if needs_confirmation(request.operation(), outcome) {
             let LockRequest { deadline, timeout, .. } = request;
             self.confirmations.deliver(&self.connection, deadline, timeout, |confirmed| {
-                request.answer(if_confirmed(reply, confirmed));
+                request.answer(reply.confirmed(confirmed));
             });
         } else {
             request.answer(reply);
@@ -176,7 +176,7 @@ impl<N: Node> Worker<N> {
         let hand_off = self.waiters.handed_over(lock, self.admission.now(), self.common.drift);
         let Some((reply_to, reply)) = hand_off else { return };
 
-        let notify = |confirmed| reply_to.deliver(if_confirmed(reply, confirmed));
+        let notify = |confirmed| reply_to.deliver(reply.confirmed(confirmed));
         let deadline = due_after(REPLY_TIMEOUT);
         self.confirmations.deliver(&self.connection, deadline, REPLY_TIMEOUT, notify);
     }
@@ -187,14 +187,6 @@ impl<N: Node> Worker<N> {
         if let Some((reply_to, reply)) = self.waiters.wake(owner) {
             reply_to.clone().deliver(reply);
         }
-    }
-}
-
-/// Returns the reply, or the failure to confirm that its server is still the master.
-fn if_confirmed(reply: Reply, confirmed: Result<(), NodeFailure>) -> Reply {
-    match confirmed {
-        Ok(()) => reply,
-        Err(failure) => reply.fail(failure),
     }
 }
 

@@ -12,11 +12,11 @@ fn request(lease: &mut LeaseState, node: usize, sent: u64) -> Stamp {
 
 fn vote(lease: &mut LeaseState, node: usize, sent: u64, outcome: Outcome) {
     let stamp = request(lease, node, sent);
-    lease.record_vote(&stamp.reply(outcome));
+    lease.record_vote(&stamp.answered(outcome));
 }
 
 fn hand_off(stamp: Stamp, after_s: u64) -> Reply {
-    Reply { stamp, outcome: DONE, later: Duration::from_secs(after_s) }
+    Reply { later: Duration::from_secs(after_s), ..stamp.answered(DONE) }
 }
 
 fn grant(lease: &mut LeaseState, now: u64) -> Option<Moment> {
@@ -40,7 +40,7 @@ fn renewal(lease: &LeaseState, node: usize, sent: u64) -> Request {
 /// Renews one node's key without a delay, and extends the validity.
 fn renew(lease: &mut LeaseState, node: usize, now: u64, outcome: Outcome) {
     let stamp = renewal(lease, node, now).stamp;
-    lease.record_renewal(&stamp.reply(outcome), at(now));
+    lease.record_renewal(&stamp.answered(outcome), at(now));
     lease.extend(at(now));
 }
 
@@ -56,14 +56,14 @@ fn counted(token: u64) -> Answer {
 fn grant_counts_only_for_the_latest_request() {
     let mut lease = unfenced(3);
     let first = request(&mut lease, 0, 1);
-    lease.record_vote(&first.reply(DONE));
+    lease.record_vote(&first.answered(DONE));
     assert_eq!(lease.votes().until(0), at(11));
 
     let second = request(&mut lease, 0, 2);
     assert_eq!(lease.votes().until(0), at(0), "a repeated request offers the vote");
-    lease.record_vote(&first.reply(DONE));
+    lease.record_vote(&first.answered(DONE));
     assert_eq!(lease.votes().until(0), at(0), "the earlier grant is stale");
-    lease.record_vote(&second.reply(DONE));
+    lease.record_vote(&second.answered(DONE));
     assert_eq!(lease.votes().until(0), at(12));
 }
 
@@ -74,10 +74,22 @@ fn reply_counts_only_for_its_own_owner_and_purpose() {
     let of_other = request(&mut other, 0, 1);
     let own = request(&mut lease, 0, 1);
 
-    lease.record_vote(&of_other.reply(DONE));
-    lease.record_vote(&Stamp::unrecorded(0).reply(DONE));
-    lease.record_renewal(&own.reply(DONE), at(1));
+    lease.record_vote(&of_other.answered(DONE));
+    lease.record_vote(&Stamp::unrecorded(0).answered(DONE));
+    lease.record_renewal(&own.answered(DONE), at(1));
     assert_eq!(lease.votes().until(0), at(0));
+}
+
+#[test]
+fn success_counts_only_once_its_server_is_confirmed_as_the_master() {
+    let mut lease = unfenced(1);
+    let stamp = request(&mut lease, 0, 1);
+    lease.record_vote(&stamp.reply(DONE));
+    lease.record_vote(&stamp.reply(DONE).confirmed(Err(NodeFailure::Unresponsive)));
+    assert_eq!(lease.votes().until(0), at(0));
+
+    lease.record_vote(&stamp.reply(DONE).confirmed(Ok(())));
+    assert_eq!(lease.votes().until(0), at(11));
 }
 
 #[test]
@@ -85,7 +97,7 @@ fn hand_off_survives_a_late_queued_reply() {
     let mut lease = unfenced(3);
     let stamp = request(&mut lease, 1, 1);
     lease.record_vote(&hand_off(stamp, 3));
-    lease.record_vote(&stamp.reply(Ok(Answer::Queued { remaining: None })));
+    lease.record_vote(&stamp.answered(Ok(Answer::Queued { remaining: None })));
     assert_eq!(lease.votes().until(1), at(14));
     assert!(lease.votes().outcomes().nth(1).unwrap().is_done());
 }
@@ -124,13 +136,13 @@ fn vote_ends_the_drift_allowance_before_its_key() {
 
     let Request { operation, stamp, .. } =
         lease.request_vote(0, IfHeld::Refuse, &params, at(1)).unwrap();
-    lease.record_vote(&stamp.reply(DONE));
+    lease.record_vote(&stamp.answered(DONE));
     lease.stop_voting();
     lease.grant(&params, at(2)).unwrap();
     assert_eq!((operation.ttl_ms(), lease.valid_until()), (Some(10_000), at(10)));
 
     let Request { operation, stamp, .. } = lease.request_renewal(0, &params, at(4)).unwrap();
-    lease.record_renewal(&stamp.reply(DONE), at(6));
+    lease.record_renewal(&stamp.answered(DONE), at(6));
     lease.extend(at(6));
     assert_eq!((operation.ttl_ms(), lease.valid_until()), (Some(10_000), at(13)));
 }
@@ -213,7 +225,7 @@ fn extension_does_not_revive_an_expired_vote() {
     let slow = renewal(&lease, 1, 5).stamp;
     renew(&mut lease, 0, 5, DONE);
     renew(&mut lease, 2, 5, DONE);
-    lease.record_renewal(&slow.reply(DONE), at(11));
+    lease.record_renewal(&slow.answered(DONE), at(11));
     assert_eq!(lease.votes().until(1), at(11));
 }
 
@@ -221,7 +233,7 @@ fn extension_does_not_revive_an_expired_vote() {
 fn short_renewal_does_not_shorten_a_vote() {
     let mut lease = held();
     let stamp = lease.request_renewal(0, &params(2), at(2)).unwrap().stamp;
-    lease.record_renewal(&stamp.reply(DONE), at(2));
+    lease.record_renewal(&stamp.answered(DONE), at(2));
     assert_eq!(lease.votes().until(0), at(11));
 }
 
@@ -230,7 +242,7 @@ fn expired_lease_stays_expired() {
     let mut lease = held();
     for node in [0, 1] {
         let stamp = renewal(&lease, node, 10).stamp;
-        lease.record_renewal(&stamp.reply(DONE), at(10));
+        lease.record_renewal(&stamp.answered(DONE), at(10));
     }
     lease.extend(at(11));
     assert_eq!(lease.remaining(at(11)), Duration::ZERO);
@@ -279,11 +291,11 @@ fn lock_is_held_only_once_a_majority_stores_the_largest_token() {
     };
     assert_eq!((stamp.node, token.get()), (1, 7));
     for outcome in [TIMEOUT, Ok(Answer::Missing)] {
-        lease.record_raise(&stamp.reply(outcome));
+        lease.record_raise(&stamp.answered(outcome));
         assert_eq!(grant(&mut lease, 1), None);
     }
 
-    lease.record_raise(&stamp.reply(DONE));
+    lease.record_raise(&stamp.answered(DONE));
     assert!(grant(&mut lease, 1).is_some());
     assert_eq!(lease.token(), Some(token));
     let refill = renewal(&lease, 2, 2).operation;
@@ -301,7 +313,7 @@ fn only_the_votes_that_determine_the_token_determine_the_validity() {
     lease.stop_voting();
 
     // Node 0's vote had expired, so the token was not chosen from a quorum that counted.
-    lease.record_vote(&late.reply(Ok(counted(7))));
+    lease.record_vote(&late.answered(Ok(counted(7))));
     assert_eq!(grant(&mut lease, 12), None);
 }
 
@@ -314,8 +326,8 @@ fn expired_vote_does_not_confirm_the_token() {
     lease.stop_voting();
 
     let raises = lease.request_raises(&params(10), at(12));
-    lease.record_raise(&raises[0].stamp.reply(DONE));
+    lease.record_raise(&raises[0].stamp.answered(DONE));
     assert_eq!(grant(&mut lease, 12), None, "node 0 may have lost its counter");
-    lease.record_raise(&raises[1].stamp.reply(DONE));
+    lease.record_raise(&raises[1].stamp.answered(DONE));
     assert!(grant(&mut lease, 12).is_some());
 }

@@ -81,6 +81,13 @@ impl Request {
     }
 
     pub(crate) fn answered(&self, outcome: Outcome) -> Reply {
-        self.stamp.reply(outcome)
+        self.stamp.answered(outcome)
+    }
+}
+
+impl Stamp {
+    /// Returns the reply of a server that is the master.
+    fn answered(self, outcome: Outcome) -> Reply {
+        self.reply(outcome).confirmed(Ok(()))
     }
 }

@@ -30,7 +30,7 @@ impl Waiter {
         let waited = Duration::from_secs(waited_s);
         let lock = HandedOver { owner: OWNER, number, waited, token: None };
         if let Some(((), reply)) = self.waiters.handed_over(lock, at(5), drift) {
-            self.lease.record_vote(&reply);
+            self.lease.record_vote(&reply.confirmed(Ok(())));
         }
         self.lease.votes().until(0)
     }

@@ -27,10 +27,12 @@ const SEEDS_EACH: u64 = 1_000_003;
 const SLICE_LENGTH: Duration = Duration::from_secs(25);
 /// A search of this length must reach every fault and outcome, and may take twice as long to do so.
 const LONG_SEARCH: Duration = Duration::from_secs(30 * 60);
-/// A search of this length must reach [`MIN_CONTENDED_GRANTS`] and [`MIN_KILLS`], and may also take twice as long.
+/// A search of this length must reach the following counts, and may also take twice as long.
 const DENSE_SEARCH: Duration = Duration::from_secs(10 * 60);
 const MIN_CONTENDED_GRANTS: u64 = 5_000;
 const MIN_KILLS: u64 = 15;
+/// A ledger without transfers would pass its audit.
+const MIN_TRANSFERS: usize = 1_000;
 /// The ledger's pace outside the slice, which keeps its lock contended.
 const TRANSFER_PAUSE: Duration = Duration::from_millis(10);
 /// Keeps a schedule with a long TTL from taking up most of a search.
@@ -137,6 +139,9 @@ fn shortfalls(total: &Summary, settings: &Settings) -> Vec<String> {
     }
     if total.kills < MIN_KILLS {
         missing.push(format!("{MIN_KILLS} kills"));
+    }
+    if total.transfers < MIN_TRANSFERS {
+        missing.push(format!("{MIN_TRANSFERS} audited transfers"));
     }
     if duration >= LONG_SEARCH {
         missing.extend(total.unreached().into_iter().map(str::to_owned));

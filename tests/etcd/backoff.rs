@@ -162,14 +162,13 @@ async fn long_outage_slows_probes_but_not_holders() {
             probes = mock.calls("Range");
             sleep(MS(700)).await;
         }
-        // A busy machine can slow down any one extension.
-        loop {
+        assert_meets_deadline(async || {
             let before = mock.calls("LeaseKeepAlive");
             guard.extend(MS(60_000)).await.unwrap_err();
-            if mock.calls("LeaseKeepAlive") > before + 8 {
-                break;
-            }
-        }
+            let retries = mock.calls("LeaseKeepAlive") - before;
+            (retries > 8).then_some(()).ok_or(format!("{retries} retries of the extension"))
+        })
+        .await;
     };
     timeout(LIMIT, outage).await.unwrap();
     for method in ["Range", "LeaseGrant", "LeaseKeepAlive"] {

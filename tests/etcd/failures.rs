@@ -90,18 +90,21 @@ async fn partition_a_holder() -> Result<(), String> {
     sleep(MS(1_500)).await;
     proxies.iter().for_each(Proxy::hold);
     let cut = Instant::now();
+    let is_notified = std::cell::Cell::new(false);
     let loss = async {
         guard.lost().await;
+        is_notified.set(true);
         assert!(guard.is_lost());
         cut.elapsed()
     };
     let takeover = async {
         let next = near.acquire("r").await.unwrap();
         assert!(guard.remaining().is_zero(), "two holders");
-        assert!(guard.is_lost(), "the loss must be reported before the next grant");
+        assert!(is_notified.get(), "the loss must be reported before the next grant");
         next
     };
-    let (notified, next) = tokio::join!(loss, takeover);
+    // After a stall, both are ready. This polls the notification first.
+    let (notified, next) = futures::future::join(loss, takeover).await;
     let error = far.try_acquire("other").await.unwrap_err();
     assert!(error.is_no_quorum() && error.to_string().contains("no reply within"), "{error}");
     assert_eq!(error.nodes().unwrap().failed(), 3, "{error}");

@@ -30,7 +30,7 @@ impl Machine {
             fs::copy(root().join(file), dir.join(file)).unwrap();
         }
         let path = env::var_os("PATH").unwrap();
-        for tool in ["bash", "dirname", "awk"] {
+        for tool in ["bash", "dirname", "awk", "mktemp", "rm", "sed", "wc"] {
             let found =
                 env::split_paths(&path).map(|dir| dir.join(tool)).find(|file| file.exists());
             symlink(found.expect(tool), dir.join("bin").join(tool)).unwrap();

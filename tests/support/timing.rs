@@ -30,26 +30,19 @@ pub fn poll_interval(elapsed: Duration) -> Duration {
     (elapsed / 50).clamp(MS(2), MS(10))
 }
 
-/// How long a thread that was ready to run had to wait for a core.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Stalls {
-    pub total: Duration,
-    /// The longest wait within one [`STALL_WINDOW`].
-    pub worst: Duration,
-}
-
 /// A request passes through several threads and processes, so their waits add up.
 const STALL_WINDOW: Duration = Duration::from_millis(200);
 /// The default node timeout of a Redis quorum, which is the shortest time limit in the tests.
 const MIN_STALL: Duration = Duration::from_millis(50);
 const MAX_ROUNDS: usize = 4;
 
-/// Measures the machine's stalls while `work` runs.
-pub async fn measure_stalls<T>(work: impl Future<Output = T>) -> (T, Stalls) {
+/// Runs `work`, and also returns the machine's worst stall meanwhile: the longest time that a thread
+/// spent waiting for a core within one [`STALL_WINDOW`].
+pub async fn measure_stall<T>(work: impl Future<Output = T>) -> (T, Duration) {
     let (stop, stopped) = mpsc::channel::<()>();
     let mut woken = Instant::now();
     let probe = thread::spawn(move || {
-        let mut stalls = Stalls::default();
+        let mut worst = Duration::ZERO;
         let mut window = (woken, Duration::ZERO);
         loop {
             let is_running = stopped.recv_timeout(MS(10)) == Err(RecvTimeoutError::Timeout);
@@ -60,12 +53,12 @@ pub async fn measure_stalls<T>(work: impl Future<Output = T>) -> (T, Stalls) {
 
             let (window_start, lost) = &mut window;
             *lost += late;
-            stalls = Stalls { total: stalls.total + late, worst: stalls.worst.max(*lost) };
+            worst = worst.max(*lost);
             if window_start.elapsed() >= STALL_WINDOW {
                 window = (woken, Duration::ZERO);
             }
             if !is_running {
-                return stalls;
+                return worst;
             }
         }
     });
@@ -79,9 +72,9 @@ pub async fn measure_stalls<T>(work: impl Future<Output = T>) -> (T, Stalls) {
 ///
 /// `round` returns an error for a result that a stall can cause. It must panic instead for a result
 /// about safety, which is never repeated. `tests/run` lists the repeats at its end.
-pub async fn assert_meets_deadline(round: impl AsyncFn() -> Result<(), String>) {
+pub async fn assert_meets_deadline(mut round: impl AsyncFnMut() -> Result<(), String>) {
     for _ in 0..MAX_ROUNDS {
-        let (Err(miss), Stalls { worst, .. }) = measure_stalls(round()).await else { return };
+        let (Err(miss), worst) = measure_stall(round()).await else { return };
         assert!(
             worst >= MIN_STALL,
             "late, although the machine only stalled for {worst:?}: {miss}"

@@ -174,7 +174,7 @@ impl Nemesis<'_> {
         join(self.inject_random(faults), self.kill_clients(kills)).await;
     }
 
-    /// Kills `count` clients, at random times that are spread over the schedule.
+    /// Kills `count` clients at random times that are spread over the schedule, even during a fault.
     async fn kill_clients(&self, count: u32) {
         let dice = &Dice::new(self.plan.seed.rotate_left(16));
         let started = Instant::now();
@@ -203,7 +203,7 @@ impl Nemesis<'_> {
 
         // The guaranteed faults depend on the seed. They are always enabled, and are injected first.
         let mut guaranteed = guaranteed_faults(faults, self.plan.seed);
-        if self.plan.has_extra_kills && self.plan.seed % 2 == 0 {
+        if self.plan.has_extra_kills && dice.chance(50) {
             guaranteed.extend(any_crash(faults, &dice));
             guaranteed.rotate_right(1);
         }

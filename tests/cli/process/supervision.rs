@@ -3,7 +3,7 @@
 use std::{fs, io::Write, process::Stdio, time::Instant};
 
 use crate::{
-    support::{Server, timing::measure_stalls},
+    support::{Server, timing::measure_stall},
     *,
 };
 
@@ -90,7 +90,7 @@ fn lock_loss_terminates_the_command_and_its_children() {
 async fn command_stops_before_expiry_when_nodes_are_unresponsive() {
     let fleet = Fleet::start(3);
     let mut held = stubborn(&fleet);
-    let (took, stalls) = measure_stalls(async {
+    let (took, stall) = measure_stall(async {
         fleet.iter().for_each(Server::freeze);
         let frozen = Instant::now();
         eventually("the end of the command", LIMIT, || !held.runs());
@@ -98,7 +98,7 @@ async fn command_stops_before_expiry_when_nodes_are_unresponsive() {
     })
     .await;
 
-    assert!(took < TTL + stalls.total, "it ended after {took:?}; {stalls:?}");
+    assert!(took < TTL + stall, "it ended after {took:?}, with a stall of {stall:?}");
     assert_eq!(held.status(), 70);
     fleet.iter().for_each(Server::thaw);
 }

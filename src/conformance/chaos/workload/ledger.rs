@@ -3,77 +3,19 @@
 //! The client writes even if it has lost the lock since the read, like one that was paused just
 //! before its write. Only the bank's fence then protects the money.
 
-use futures::{FutureExt, future::LocalBoxFuture};
 use tokio::time::sleep;
 
 use super::{
     super::{
-        history::{Account, Call, Event, Id, Stored},
+        history::{Call, Event, Id, Stored},
         plan::Recipe,
     },
     Dice,
+    bank::{ACCOUNTS, Bank},
     client::Client,
     hold::Hold,
 };
-use crate::{FencingToken, fenced::memory::Resources};
-
-pub const ACCOUNTS: usize = 4;
-
-pub type Accounts = [Account; ACCOUNTS];
-
-/// The storage of the accounts. It is shared by all clients, and no fault affects it.
-pub trait Bank {
-    /// Raises the fence.
-    fn claim(&self, token: FencingToken) -> LocalBoxFuture<'_, Stored>;
-
-    /// Reads all accounts at once.
-    fn read(&self) -> LocalBoxFuture<'_, Option<Accounts>>;
-
-    /// Replaces two accounts at once, unless the token is stale.
-    fn write(
-        &self,
-        changes: [(usize, Account); 2],
-        token: FencingToken,
-    ) -> LocalBoxFuture<'_, Stored>;
-}
-
-/// A bank for clients in this process.
-#[derive(Default)]
-pub struct MemoryBank(Resources<Accounts>);
-
-impl MemoryBank {
-    const RESOURCE: &str = "accounts";
-
-    fn change(&self, token: FencingToken, change: impl FnOnce(&mut Accounts)) -> Stored {
-        match self.0.write(Self::RESOURCE, token, change) {
-            Ok(()) => Stored::Yes,
-            Err(_) => Stored::Stale,
-        }
-    }
-}
-
-impl Bank for MemoryBank {
-    fn claim(&self, token: FencingToken) -> LocalBoxFuture<'_, Stored> {
-        async move { self.change(token, |_| ()) }.boxed_local()
-    }
-
-    fn read(&self) -> LocalBoxFuture<'_, Option<Accounts>> {
-        async { Some(self.0.get(Self::RESOURCE).unwrap_or_default()) }.boxed_local()
-    }
-
-    fn write(
-        &self,
-        changes: [(usize, Account); 2],
-        token: FencingToken,
-    ) -> LocalBoxFuture<'_, Stored> {
-        let replace = |accounts: &mut Accounts| {
-            for (index, account) in changes {
-                accounts[index] = account;
-            }
-        };
-        async move { self.change(token, replace) }.boxed_local()
-    }
-}
+use crate::FencingToken;
 
 /// Makes the transfer `id`, and runs `work` between its read and its write. Returns `None` if it
 /// ended before the write.

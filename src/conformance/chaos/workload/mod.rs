@@ -1,6 +1,7 @@
 //! One client of a schedule. It uses only the public API, and judges nothing.
 
 mod dice;
+mod bank;
 mod spawned;
 mod client;
 mod hold;
@@ -21,8 +22,9 @@ use tokio::{
 
 use self::client::Client;
 pub use self::{
+    bank::{ACCOUNTS, Accounts, Bank, MemoryBank},
     dice::Dice,
-    ledger::{ACCOUNTS, Accounts, Bank, MemoryBank, transfer},
+    ledger::transfer,
 };
 use super::{
     history::{ClientId, Entry, Event, Id, Micros, SECOND},

@@ -103,8 +103,8 @@ fn only_trusted_code_vouches_to_the_core() {
         ("Ended::by_shutdown(", &["quorum/acquiring.rs"]),
     ] {
         let callers = sources.iter().filter(|source| {
-            let code = source.text.split("\n#[cfg(test)]").next().unwrap();
-            code.contains(call) && !source.path.starts_with(&core)
+            let production = source.text.split("\n#[cfg(test)]").next().unwrap();
+            production.contains(call) && !source.path.starts_with(&core)
         });
         let callers: Vec<_> = callers.map(|source| source.path.clone()).collect();
         let trusted: Vec<_> = trusted.iter().map(|path| Path::new(REDIS).join(path)).collect();

@@ -144,7 +144,7 @@ impl Stamp {
     }
 }
 
-/// The outcome of a request. Its receiver can only replace it with a failure.
+/// The outcome of a request. Its receiver can only confirm it, or replace it with a failure.
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone))]
 pub(crate) struct Reply {

@@ -98,13 +98,14 @@ fn only_trusted_code_vouches_to_the_core() {
     let core = Path::new(REDIS).join("safety");
     for (call, trusted) in [
         ("into_sent", &["driver/in_flight/exchange.rs"][..]),
-        ("reply.confirmed(", &["driver/in_flight/mod.rs", "driver/worker/outcomes.rs"]),
+        (".confirmed(", &["driver/in_flight/mod.rs", "driver/worker/outcomes.rs"]),
         (".for_lineage(", &["driver/tickets.rs"]),
         ("Ended::by_shutdown(", &["quorum/acquiring.rs"]),
     ] {
         let callers = sources.iter().filter(|source| {
             let production = source.text.split("\n#[cfg(test)]").next().unwrap();
-            production.contains(call) && !source.path.starts_with(&core)
+            // `Link::confirmed` has no argument, and only starts a check.
+            production.replace(".confirmed()", "").contains(call) && !source.path.starts_with(&core)
         });
         let callers: Vec<_> = callers.map(|source| source.path.clone()).collect();
         let trusted: Vec<_> = trusted.iter().map(|path| Path::new(REDIS).join(path)).collect();

@@ -7,9 +7,10 @@ use quorumlock::{
     FencingToken,
     conformance::chaos::{
         self, Account, Audit, History, Id, Plan, Recipe, Rule, Stored,
-        workload::{Accounts, Bank, MemoryBank},
+        workload::{Accounts, Bank, Dice, MemoryBank, transfer},
     },
 };
+use tokio::time::sleep;
 
 use crate::{redis::Redis, support::timing::SECOND};
 
@@ -47,6 +48,15 @@ fn transfer_without_a_reply_may_be_stored_but_not_in_part() {
 fn rejected_transfer_must_not_be_stored() {
     assert!(audit(Some(Stored::Stale), &[], &[]).is_correct());
     assert!(!audit(Some(Stored::Stale), &[-5], &[5]).is_correct());
+}
+
+#[tokio::test(start_paused = true)]
+async fn claim_stops_a_stale_write_between_the_next_read_and_write() {
+    let bank = MemoryBank::default();
+    let dice = Dice::new(0);
+    let old = transfer(&bank, FencingToken::new(1), (1, 0), &dice, sleep(SECOND));
+    let new = transfer(&bank, FencingToken::new(2), (2, 0), &dice, sleep(2 * SECOND));
+    assert_eq!(futures::join!(old, new), (Some(Stored::Stale), Some(Stored::Yes)));
 }
 
 /// Accepts every token.

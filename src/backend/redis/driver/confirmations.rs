@@ -65,7 +65,10 @@ impl Confirmations {
         notify: impl FnOnce(Result<(), NodeFailure>) + Send + 'static,
     ) {
         if self.next.is_none() {
-            let Connection::Open { link, .. } = connection else { return notify(Ok(())) };
+            let Connection::Open { link, .. } = connection else {
+                let cause = "the connection was lost before the master was confirmed".to_owned();
+                return notify(Err(NodeFailure::Disconnected { cause }));
+            };
             let Some(check) = link.confirmed() else { return notify(Ok(())) };
             self.next = Some(Group { check, replies: Vec::new() });
         }

@@ -14,9 +14,6 @@ pub(super) const INSPECT_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) const MIN_INSPECT_INTERVAL: Duration = Duration::from_millis(20);
 /// The TTL of the stored quarantine time. Scheduled jobs may run a day apart.
 pub(super) const QUARANTINE_RECORD_TTL: Duration = Duration::from_secs(24 * 3600);
-/// How often a voting node is inspected. Every vote checks the marker anyway; this starts an idle
-/// node's quarantine soon after a data loss instead of at the next vote.
-pub(super) const VOTING_INSPECT_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a Sentinel or Cluster master is inspected while it refuses locks.
 pub(super) const CONTENDED_INSPECT_INTERVAL: Duration = Duration::from_millis(500);
 /// A larger clock offset logs a warning, because the token floor derives from the clocks.

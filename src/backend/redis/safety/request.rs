@@ -176,6 +176,15 @@ impl Reply {
         !self.is_confirmed && matches!(self.outcome, Ok(Answer::Done | Answer::Counted(_)))
     }
 
+    /// Returns the outcome, or a failure if it is a success that lacks its confirmation.
+    pub(crate) fn confirmed_outcome(&self) -> Outcome {
+        if self.lacks_confirmation() {
+            let cause = "the server was not confirmed as the master".to_owned();
+            return Err(NodeFailure::Disconnected { cause });
+        }
+        self.outcome.clone()
+    }
+
     /// Replaces the outcome with a failure.
     pub(crate) fn fail(self, failure: NodeFailure) -> Self {
         self.stamp.fail(failure)

@@ -81,8 +81,14 @@ impl<N: Node> Worker<N> {
     /// Fails the calls that have timed out. Their late replies are ignored.
     pub(super) fn end_calls(&mut self) {
         for call in self.calls.end(Instant::now()) {
-            let timeout = Err(NodeFailure::Timeout { after: REPLY_TIMEOUT });
-            self.answered(call, Reply::unrecorded(self.admission.gate.node(), timeout));
+            let timeout = NodeFailure::Timeout { after: REPLY_TIMEOUT };
+            let reply = match &call {
+                Call::LockRequest(request) => request.inner.fail(timeout),
+                Call::Release { .. } | Call::Probe { .. } => {
+                    Reply::unrecorded(self.admission.gate.node(), Err(timeout))
+                }
+            };
+            self.answered(call, reply);
         }
         self.publish_state();
     }

@@ -120,9 +120,10 @@ impl Lease {
         let mut cleanup = Cleanup { lease: self, key, id, must_release };
 
         let mut round = votes.swap(swaps, self.params.node_timeout);
-        round.decided(self.params.node_timeout, all_replied).await;
+        let record = |reply: &Reply| reply.confirmed_outcome().into();
+        round.decided_with(self.params.node_timeout, record, all_replied).await;
 
-        let outcomes = round.outcomes();
+        let outcomes = round.outcomes_with(record);
         // Each node that confirmed has a lineage, which identifies the period since it last lost data.
         let lineages = votes.confirmed_lineages(outcomes);
         let confirmations = lineages.iter().flatten().count();
@@ -165,8 +166,7 @@ impl Lease {
         // Replies are recorded on arrival, because their votes may expire while a slow node is awaited.
         let record = |reply: &Reply| self.state().record_renewal(reply);
         round.decided_with(self.params.node_timeout, record, all_replied).await;
-        self.note_extension(&mut round);
-        self.ownership(round.outcomes())
+        self.ownership(self.note_extension(&mut round))
     }
 }
 

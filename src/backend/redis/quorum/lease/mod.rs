@@ -406,13 +406,14 @@ impl Lease {
         ownership::after_renewal(outcomes, |node| self.is_rejoining(node))
     }
 
-    /// Notes the final outcomes of an extension, for the log and the release.
-    fn note_extension(&self, round: &mut Round) {
+    /// Notes the final outcomes of an extension, for the log and the release, and returns them.
+    fn note_extension<'a>(&self, round: &'a mut Round) -> &'a [NodeOutcome] {
         let mut state = self.state();
         let outcomes = round.outcomes_with(|reply| state.record_renewal(reply));
         for (index, outcome) in outcomes.iter().enumerate() {
             state.note_renewal(index, outcome);
         }
+        outcomes
     }
 
     fn reports_of(&self, round: &mut Round) -> NodeReports {

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::{InspectedNode, Observation, Verdict, write};
+use super::{InspectedNode, Observation, VOTING_INSPECT_INTERVAL, Verdict, write};
 use crate::{
     backend::redis::protocol::{Inspection, MarkState, Marker, marker::Cause},
     types::millis,
@@ -17,7 +17,7 @@ use crate::{
 /// An eviction count that no server reaches.
 const PROTECTED: u64 = u64::MAX;
 /// Clients that do not mirror renew their locks until their next inspection.
-const UNMIRRORED_FOR: Duration = Duration::from_secs(5);
+const UNMIRRORED_FOR: Duration = VOTING_INSPECT_INTERVAL;
 
 impl Marker {
     pub(crate) fn is_protected(&self) -> bool {

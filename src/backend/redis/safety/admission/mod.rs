@@ -51,6 +51,9 @@ use crate::{
     types::{ClockDrift, NodeName, fencing_token::floor_at, millis},
 };
 
+/// How often a driver must inspect a voting node. Every vote checks the marker anyway, but only an
+/// inspection reveals a changed eviction policy, or the data loss of an idle node.
+pub(crate) const VOTING_INSPECT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the nodes of a new fleet are quarantined.
 const BOOTSTRAP_WAIT: Duration = Duration::from_secs(1);
 /// How long a client that inherits an elapsed wait watches for a longer TTL on the other nodes.

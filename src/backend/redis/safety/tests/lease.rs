@@ -93,6 +93,13 @@ fn success_counts_only_once_its_server_is_confirmed_as_the_master() {
 }
 
 #[test]
+fn unconfirmed_success_has_an_unknown_outcome() {
+    let stamp = request(&mut unfenced(1), 0, 1);
+    assert!(stamp.reply(DONE).confirmed_outcome().unwrap_err().may_have_run());
+    assert_eq!(stamp.answered(DONE).confirmed_outcome(), DONE);
+}
+
+#[test]
 fn hand_off_survives_a_late_queued_reply() {
     let mut lease = unfenced(3);
     let stamp = request(&mut lease, 1, 1);

@@ -1,9 +1,11 @@
 //! Client setup and assertions shared by the scenarios.
 
-use std::{pin::pin, time::Duration};
+use std::{thread, time::Duration};
 
-use quorumlock::{LockGuard, Locker, LockerBuilder, NodeState};
+use quorumlock::{LockGuard, Locker, LockerBuilder};
 use tokio::time::{Instant, sleep, timeout};
+
+use crate::support::{Reply, Server, deployment::wait_for};
 
 pub(crate) const TTL: Duration = Duration::from_secs(3);
 /// Long enough for an unrenewed lock to expire, or for a wrongly adopted master to leave quarantine.
@@ -31,22 +33,35 @@ async fn acquire_within(client: &Locker, name: &str, limit: Duration) -> LockGua
     result.unwrap()
 }
 
-/// Acquires a new lock from a new master, which the client must first report as quarantined.
+/// Runs `fail_over`, acquires a new lock, and returns the length of the new master's quarantine.
 ///
-/// The time alone would prove nothing, because a slow failover takes as long.
-pub(crate) async fn acquire_after_quarantine(client: &Locker) {
-    let is_quarantined = || matches!(client.nodes()[0].state, NodeState::Quarantined { .. });
-    let quarantine = async {
-        while !is_quarantined() {
-            sleep(POLL).await;
-        }
-    };
+/// The time counts from the last poll that found no waiting marker, so it excludes a slow failover.
+pub(crate) async fn measure_quarantine(
+    client: &Locker,
+    servers: &[Server],
+    marker_key: &str,
+    fail_over: impl FnOnce(),
+) -> Duration {
+    let is_quarantined = |server: &Server| matches!(server.command(&["GET", marker_key]), Reply::Text(marker) if marker.contains("state: waiting"));
+    assert!(!servers.iter().any(is_quarantined), "a quarantine precedes the failover");
 
-    let mut acquisition = pin!(acquire(client, "new"));
-    tokio::select! {
-        () = quarantine => drop(acquisition.await),
-        _ = &mut acquisition => panic!("the new master was not quarantined"),
-    }
+    let mut began_after = Instant::now();
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            wait_for("the quarantine of the new master", || {
+                let polled = Instant::now();
+                let has_begun = servers.iter().any(is_quarantined);
+                if !has_begun {
+                    began_after = polled;
+                }
+                has_begun
+            });
+        });
+        fail_over();
+    });
+
+    drop(acquire(client, "new").await);
+    began_after.elapsed()
 }
 
 /// Repeats `check` for `duration`, to verify that something does not happen.

@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quorumlock::{LockGuard, Locker};
-use tokio::time::Instant;
 
 use crate::{
     client::{
-        PAST_TTL, TTL, acquire, acquire_after_quarantine, assert_exclusive, assert_held, builder,
-        connect, throughout,
+        PAST_TTL, TTL, acquire, assert_exclusive, assert_held, builder, connect,
+        measure_quarantine, throughout,
     },
     support::{
         deployment::{Cluster, Deployment},
@@ -71,11 +70,11 @@ async fn hold_across_migration(delay: Duration) {
     let migration = cluster.begin_migration();
     migration.move_keys();
     throughout(delay, async || held.iter().for_each(assert_held)).await;
-    let finishing = Instant::now();
-    migration.finish();
 
-    acquire_after_quarantine(&client).await;
-    assert!(finishing.elapsed() > 2 * TTL, "the quarantine was too short");
+    let finish = || migration.finish();
+    let quarantine =
+        measure_quarantine(&client, cluster.servers(), "{quorumlock:}marker", finish).await;
+    assert!(quarantine > 2 * TTL, "the quarantine lasted only {quarantine:?}");
     for guard in held {
         assert_held(&guard);
         guard.release().await.unwrap();

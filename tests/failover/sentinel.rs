@@ -4,8 +4,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     client::{
-        LIMIT, POLL, TTL, acquire, acquire_after_quarantine, assert_held, assert_uninterrupted,
-        builder, connect,
+        LIMIT, POLL, TTL, acquire, assert_held, assert_uninterrupted, builder, connect,
+        measure_quarantine,
     },
     support::deployment::{Deployment, Sentinels, wait_for},
 };
@@ -19,11 +19,10 @@ async fn a_held_lock_survives_a_manual_failover() {
     wait_for("the lock to replicate", || {
         deployment.servers().iter().all(|server| server.exists("quorumlock:lock:held"))
     });
-    let started = Instant::now();
-    deployment.switch_by_hand();
-    wait_for("a new master", || deployment.master().is_some_and(|master| master != 0));
-    acquire_after_quarantine(&client).await;
-    assert!(started.elapsed() > 2 * TTL, "the quarantine was too short");
+    let fail_over = || deployment.switch_by_hand();
+    let quarantine =
+        measure_quarantine(&client, deployment.servers(), "quorumlock:marker", fail_over).await;
+    assert!(quarantine > 2 * TTL, "the quarantine lasted only {quarantine:?}");
     assert_held(&held);
     held.release().await.unwrap();
 }

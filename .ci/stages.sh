@@ -187,7 +187,7 @@ stage_chaos() {
     local deployments
     case $1 in
         1) deployments=redis-1,redis-3,redis-5,redis-evicting ;;
-        2) deployments=sentinel,cluster,etcd ;;
+        2) deployments=sentinel,cluster,etcd,cluster-sharded ;;
         3) deployments=postgres,mariadb,sqlite,redis-docker && provide_redis_image ;;
     esac
     create_results "chaos-$1"

@@ -216,6 +216,7 @@ pub use crate::{
         error::{AcquireError, ConnectError, ExtendError, FailedAttempt, ReleaseError},
         fencing_token::FencingToken,
         holder::Holder,
+        layout_error::LayoutError,
         node::{Answer, NodeFailure, NodeName},
         options::{LockOptions, OptionsError},
         owner_id::OwnerId,

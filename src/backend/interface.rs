@@ -304,6 +304,17 @@ pub(crate) trait Administration: Send + Sync {
 
     fn nodes(&self) -> Vec<&StatusReceiver>;
 
+    /// If the backend is sharded, returns a handle whose nodes, clock and headroom are those of this
+    /// lock's shard. The handle still routes every name to its own shard.
+    fn shard_of(&self, _name: &str) -> Option<Arc<dyn Backend>> {
+        None
+    }
+
+    /// Returns such a handle for each shard that this one covers, or none if it is not sharded.
+    fn shards(&self) -> Vec<Arc<dyn Backend>> {
+        Vec::new()
+    }
+
     /// The number of voting nodes that the client needs.
     fn quorum_size(&self) -> usize;
 

@@ -7,6 +7,7 @@ pub(crate) mod tls;
 pub(crate) mod majority;
 pub(crate) mod validity;
 pub(crate) mod raw_key_error;
+pub(crate) mod layout_error;
 pub(crate) mod options;
 pub(crate) mod resource;
 pub(crate) mod identity;
@@ -33,6 +34,7 @@ pub(crate) use self::{
     error::{AcquireError, ConnectError, ExtendError, FailedAttempt, ReleaseError},
     fencing_token::FencingToken,
     holder::Holder,
+    layout_error::LayoutError,
     majority::{blocking, quorum},
     node::{Answer, NodeFailure, NodeName, Outcome},
     options::{DEFAULT_TTL, Defaults, LockOptions, LockParams, OptionsError, millis},

@@ -47,7 +47,7 @@ impl Results {
     pub(crate) fn add_schedule(&mut self, history: &History, summary: &Summary, planted: &Rates) {
         let mut name = history.profile.name.clone();
         if history.entries.iter().any(|entry| entry.event == Event::Started { is_released: true }) {
-            name += " with a 0.1.4 client";
+            name += " with a 0.1.5 client";
         }
         self.add(&name, summary, planted).commits.extend(history.commit.clone());
 

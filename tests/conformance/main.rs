@@ -84,6 +84,17 @@ backend!(postgres, database::Database::direct());
 #[cfg(feature = "postgres")]
 backend!(pgbouncer, database::Database::pooled());
 
+/// The cases for availability assume a quorum of nodes, so `tests/failover` covers the faults of shards.
+mod sharded_cluster {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn contract() {
+        let cx = Faulty::new(stores::Sharded(support::deployment::Cluster::manual(3)));
+        assert_passed(concurrently(&cx, &basic_cases()).await);
+    }
+}
+
 /// `tests/stores` runs the other cases through the public suite.
 #[cfg(feature = "mysql")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

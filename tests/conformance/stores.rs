@@ -10,7 +10,7 @@ use quorumlock::{Locker, LockerBuilder, sim::SimCluster};
 
 use crate::support::{
     Conn, Fleet, Server,
-    deployment::{Deployment, wait_for},
+    deployment::{Cluster, Deployment, wait_for},
     etcd::Etcds,
     mysql::MySql,
 };
@@ -192,6 +192,23 @@ impl<D: Deployment> Store for Replicated<D> {
 
     fn maintenance_ttl(&self) -> Duration {
         Duration::from_secs(6)
+    }
+}
+
+/// A Cluster with one shard on each of its three masters.
+pub(crate) struct Sharded(pub(crate) Cluster);
+
+impl Store for Sharded {
+    fn builder(&self) -> LockerBuilder {
+        redis(&format!("{}&shards={}", self.0.url(), self.nodes()))
+    }
+
+    fn nodes(&self) -> usize {
+        3
+    }
+
+    fn apply(&self, node: usize, action: Action) {
+        apply_to_redis(&self.0.servers()[node], action);
     }
 }
 

@@ -1,6 +1,6 @@
 //! The ACL lines in `docs/backends/redis.md` grant every permission that the client uses.
 
-use quorumlock::Once;
+use quorumlock::{NodeState, Once};
 use tokio::time::timeout;
 
 use crate::{
@@ -66,6 +66,32 @@ async fn the_documented_cluster_user_is_denied_nothing() {
     create_documented_user(cluster.servers(), "cluster-locks");
     let url = cluster.url().replace("://", "://cluster-locks:s3cret@");
     assert_permitted(&url, cluster.master_server(), cluster.servers(), "cluster-locks").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_documented_user_of_a_sharded_cluster_is_denied_only_other_counts() {
+    let cluster = Cluster::manual(3);
+    create_documented_user(cluster.servers(), "cluster-locks");
+    create_documented_user(cluster.servers(), "cluster-locks ~{*}{quorumlock:}*/9:*");
+    let url = cluster.url().replace("://", "://cluster-locks:s3cret@");
+    let client = connect(&format!("{url}&shards=9")).await;
+    for number in 0..50 {
+        acquire(&client, &format!("orders:{number}")).await.release().await.unwrap();
+    }
+    assert!(client.nodes().iter().all(|node| node.state == NodeState::Voting), "{client:?}");
+    client.shutdown().await;
+
+    for server in &cluster.servers()[..3] {
+        assert_eq!(server.command(&["ACL", "LOG"]), Reply::Array(Vec::new()));
+        server.ok(&["FLUSHALL"]);
+    }
+    let logs = crate::logs::Logs::default();
+    let _capture = logs.capture_warnings();
+    let other = connect(&format!("{url}&shards=3")).await;
+    assert!(logs.messages().concat().contains("connected without this shard"));
+    wait_for("the refusal of the other count", || {
+        other.nodes()[1..].iter().all(|node| matches!(node.state, NodeState::Refused { .. }))
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

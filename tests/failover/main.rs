@@ -14,6 +14,8 @@
 
 #[path = "../support/mod.rs"]
 mod support;
+#[path = "../support/logs.rs"]
+mod logs;
 
 mod client;
 mod load;

@@ -101,6 +101,11 @@ impl Headroom {
         Self { remedy, ..self }
     }
 
+    /// Replaces the heartbeat with one that several schedulers of a client share.
+    pub(crate) fn with_heartbeat(self, heartbeat: Arc<Heartbeat>) -> Self {
+        Self { heartbeat, ..self }
+    }
+
     /// Records a renewal that the server has just confirmed, while renewals could use `borrowed`
     /// slots beyond the window.
     pub(crate) fn record(&self, sent: Moment, borrowed: usize) {

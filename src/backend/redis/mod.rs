@@ -9,5 +9,6 @@ pub(crate) mod driver;
 pub(crate) mod quorum;
 mod records;
 pub(crate) mod backend;
+pub(crate) mod sharded;
 #[cfg(feature = "cli")]
 pub(crate) mod fleet;

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     backend::{
         admit::{AdmitError, FleetAdmission},
-        redis::fleet::admit::prepare as prepare_redis,
+        redis::fleet::{admit::prepare as prepare_redis, admit_shards},
     },
     runtime::{Clock, RandomSource, is_in_runtime},
     types::{ConnectError, identity},
@@ -63,6 +63,10 @@ impl LockerBuilder {
         match select_backend(&self.servers).map_err(ConnectError::from)? {
             BackendKind::Redis => {
                 let nodes = self.redis_nodes()?;
+                if let Some(count) = self.shard_count().map_err(ConnectError::from)? {
+                    let shards = self.shard_fleets(nodes, count, &identity);
+                    return admit_shards::prepare(shards, ttl).boxed().await;
+                }
                 let fleet = self.fleet(&nodes, &identity);
                 prepare_redis(nodes, fleet, ttl, Clock::System, RandomSource::System).boxed().await
             }

@@ -10,6 +10,7 @@ mod etcd;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod store;
+mod shards;
 mod start;
 #[cfg(feature = "cli")]
 mod reset;

@@ -53,6 +53,11 @@ impl LockerBuilder {
             let backend = "backends other than Redis";
             return Err(OptionsError::Unsupported { name: "a fleet reset", backend }.into());
         }
+        if self.shard_count()?.is_some() {
+            let backend = "a sharded Cluster; move all programs to a new key_prefix instead, as in \
+                           \"Changing backends\" in docs/migration.md";
+            return Err(OptionsError::Unsupported { name: "a fleet reset", backend }.into());
+        }
 
         let nodes = self.redis_nodes()?;
         Ok(NodeList { fleet: self.fleet(&nodes, &identity::of_process()), nodes })

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures::FutureExt;
+use futures::{FutureExt, future::join_all};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::{
@@ -55,6 +55,8 @@ impl Readiness {
 impl Locker {
     /// Returns `true` if enough nodes were available to grant locks when last observed. Sends no
     /// request.
+    ///
+    /// A sharded Cluster is ready while any shard is. [`nodes`](Self::nodes) reports each shard.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.backend.closed().is_none() && self.readiness() == Readiness::Ready
@@ -68,6 +70,7 @@ impl Locker {
     /// and [`once_per`](Self::once_per) wait automatically.
     ///
     /// The wait is bounded by the length of the quarantine, not by the builder's `wait_timeout`.
+    /// A sharded client waits for every shard, but only fails if none becomes ready.
     ///
     /// # Errors
     ///
@@ -94,46 +97,52 @@ impl Locker {
     /// ```
     pub async fn wait_until_ready(&self) -> Result<(), AcquireError> {
         async move {
-            check_runtime()?;
-            let quorum = self.backend.quorum_size();
-            let started = self.clock.now();
-            let mut events = self.node_events();
-            let mut deadline = due_after(GRACE);
-            let mut quarantine_first_seen: Option<Instant> = None;
-
-            loop {
-                if let Some(closed) = self.backend.closed() {
-                    return Err(closed);
-                }
-
-                let nodes = self.nodes();
-                match Readiness::of_quorum(&nodes, quorum) {
-                    Readiness::Ready => return Ok(()),
-                    // Postpone the deadline until `GRACE` after the quarantine ends. Do so only shortly after
-                    // a quarantine is first seen, or a node that keeps losing data would prolong the wait
-                    // forever.
-                    Readiness::QuarantinedUntil(end) => {
-                        let first_seen = quarantine_first_seen.get_or_insert_with(Instant::now);
-                        if first_seen.elapsed() < EXTEND_DEADLINE_FOR {
-                            deadline = deadline.max(end.checked_add(GRACE).unwrap_or(end));
-                        }
-                    }
-                    Readiness::Joining | Readiness::Unavailable => {}
-                }
-
-                if Instant::now() >= deadline {
-                    let nodes = self.readiness_reports(nodes);
-                    let waited = self.clock.now().since(started);
-                    let attempt = FailedAttempt { quorum, nodes, attempts: 1, waited };
-                    return Err(AcquireError::NoQuorum(attempt));
-                }
-
-                // Check again when a node's state changes, or at the deadline.
-                timeout_at(deadline, events.next()).await.ok();
-            }
+            let shards = self.shards();
+            let results = join_all(shards.iter().map(Self::wait_for_quorum)).await;
+            results.into_iter().reduce(Result::or).unwrap_or(Ok(()))
         }
         .boxed()
         .await
+    }
+
+    async fn wait_for_quorum(&self) -> Result<(), AcquireError> {
+        check_runtime()?;
+        let quorum = self.backend.quorum_size();
+        let started = self.clock.now();
+        let mut events = self.node_events();
+        let mut deadline = due_after(GRACE);
+        let mut quarantine_first_seen: Option<Instant> = None;
+
+        loop {
+            if let Some(closed) = self.backend.closed() {
+                return Err(closed);
+            }
+
+            let nodes = self.nodes();
+            match Readiness::of_quorum(&nodes, quorum) {
+                Readiness::Ready => return Ok(()),
+                // Postpone the deadline until `GRACE` after the quarantine ends. Do so only shortly after
+                // a quarantine is first seen, or a node that keeps losing data would prolong the wait
+                // forever.
+                Readiness::QuarantinedUntil(end) => {
+                    let first_seen = quarantine_first_seen.get_or_insert_with(Instant::now);
+                    if first_seen.elapsed() < EXTEND_DEADLINE_FOR {
+                        deadline = deadline.max(end.checked_add(GRACE).unwrap_or(end));
+                    }
+                }
+                Readiness::Joining | Readiness::Unavailable => {}
+            }
+
+            if Instant::now() >= deadline {
+                let nodes = self.readiness_reports(nodes);
+                let waited = self.clock.now().since(started);
+                let attempt = FailedAttempt { quorum, nodes, attempts: 1, waited };
+                return Err(AcquireError::NoQuorum(attempt));
+            }
+
+            // Check again when a node's state changes, or at the deadline.
+            timeout_at(deadline, events.next()).await.ok();
+        }
     }
 
     /// Reports why each node cannot vote. A node that can vote appears as pending.

@@ -54,7 +54,7 @@ impl Locker {
         name: &str,
     ) -> impl Stream<Item = Option<Holder>> + Send + Unpin + use<> {
         let watch = Watch {
-            locker: self.clone(),
+            locker: self.for_lock(name),
             name: name.to_owned(),
             has_reported: false,
             reported_owner: None,

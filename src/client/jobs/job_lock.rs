@@ -51,7 +51,7 @@ impl Locker {
             Err(error) if error.is_retryable() => error,
             result => return result,
         };
-        match self.wait_for_admission().await {
+        match self.for_lock(name).wait_for_admission().await {
             Ok(true) => self.break_ties(name, deadline).await,
             Ok(false) | Err(_) => Err(self.backend.closed().unwrap_or(error)),
         }

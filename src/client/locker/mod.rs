@@ -9,6 +9,7 @@ mod nesting;
 mod reserve;
 pub(super) mod contention;
 mod tickets;
+mod shards;
 
 use std::{
     fmt,

@@ -47,13 +47,14 @@ impl Locker {
         let left = || params.wait.saturating_sub(self.clock.now().since(called));
         let waited = |error: AcquireError| error.waited(self.clock.now().since(called));
 
+        let backend = self.backend_for(name);
         let mut polls = 0_u32;
         loop {
             // 1. Wait like any other call, until only the reserve has room.
             let ordinary = LockParams { wait: left(), ..*params };
             let permit = tokio::select! {
                 biased;
-                permit = self.backend.headroom().reserve() => permit,
+                permit = backend.headroom().reserve() => permit,
                 result = self.backend.acquire(name, &ordinary, is_fenced) => {
                     return result.map_err(waited);
                 }

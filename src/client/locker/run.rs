@@ -254,7 +254,7 @@ impl Locker {
         let ended = while_held(&guard.lend(), pin!(body(&guard))).await;
         let has_expired = guard.is_lost();
 
-        let was_gone = if self.awaits_release() {
+        let was_gone = if self.awaits_release(&guard) {
             LockGuard::from(guard).release().await.is_err_and(|error| error.is_lost())
         } else {
             // Dropping the guard releases the lock.
@@ -269,13 +269,14 @@ impl Locker {
     }
 
     /// Waiting is the only backpressure on releases, so a client with a backlog waits in any case.
-    fn awaits_release(&self) -> bool {
-        !self.context.defaults.release_in_background || self.has_backlog()
+    fn awaits_release(&self, guard: &FencedGuard) -> bool {
+        !self.context.defaults.release_in_background || self.has_backlog(guard.resource())
     }
 
     /// A node's backlog does not count while a quorum of the others keeps up.
-    fn has_backlog(&self) -> bool {
-        let nodes = self.backend.nodes();
+    fn has_backlog(&self, name: &str) -> bool {
+        let backend = self.backend_for(name);
+        let nodes = backend.nodes();
         let limit = self.backend.max_fan_out().saturating_mul(2);
         if nodes.iter().all(|node| node.pending_releases() < limit) {
             return false;

@@ -92,7 +92,8 @@ impl Startup {
         // the deadline, because a new server may need that long to become ready. After that, a missing
         // quorum is an ordinary outage.
         let is_startup_over = now >= self.deadline.plus(MAX_BOOTSTRAP);
-        if is_ready(backend) || is_startup_over {
+        let are_shards_ready = backend.shards().iter().all(|shard| is_ready(&**shard));
+        if is_ready(backend) && are_shards_ready || is_startup_over {
             return;
         }
 

@@ -134,7 +134,7 @@ impl Locker {
             let owner = ticket.id.attempt(OwnerId::of_bits(self.random.bits()));
             // `left` is the ticket's remaining lifetime. If the attempt fails, the backend restores
             // the ticket for that long.
-            let left_ms = ticket.expires_ms.saturating_sub(self.unix_ms());
+            let left_ms = ticket.expires_ms.saturating_sub(self.unix_ms(&ticket.name));
             let left = Duration::from_millis(left_ms).min(MAX_KEEP_FOR);
             let error = match self.backend.resume(ticket, owner, left, params).await {
                 Err(ResumeError::Acquire(error)) => error,

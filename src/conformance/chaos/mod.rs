@@ -20,6 +20,7 @@
     reason = "hidden from the documentation"
 )]
 
+mod current;
 mod fault;
 mod plan;
 mod history;

@@ -116,6 +116,9 @@ pub enum OptionsError {
     /// The call is not possible with raw lock keys.
     #[error(transparent)]
     RawKey(#[from] crate::types::raw_key_error::RawKeyError),
+    /// The client has stopped, because the Cluster is in use with another number of shards.
+    #[error(transparent)]
+    Layout(crate::types::layout_error::LayoutError),
     /// A duration or count that must be positive is zero.
     #[error("{name} must not be zero")]
     Zero {

@@ -1,4 +1,4 @@
-//! Today's worker and workload on version 0.1.4 of the library. `build` compiles this crate.
+//! Today's worker and workload on version 0.1.5 of the library. `build` compiles this crate.
 //!
 //! The crate takes the library's name, and adds the parts of `conformance::chaos` that a client needs.
 #![allow(warnings, reason = "the modules are linted in their own crates")]
@@ -20,6 +20,12 @@ mod bank;
 mod worker;
 
 use released::*;
+
+mod current {
+    pub(crate) fn is_ready_for(locker: &crate::Locker, _name: &str) -> bool {
+        locker.is_ready()
+    }
+}
 
 mod conformance {
     pub(crate) mod chaos {

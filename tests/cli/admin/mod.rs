@@ -7,4 +7,5 @@ mod job_control;
 mod listing;
 mod record_copying;
 mod reset;
+mod shards;
 mod verify;

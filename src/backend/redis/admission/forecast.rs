@@ -24,6 +24,16 @@ enum Outlook<'a> {
 }
 
 impl Fleet {
+    /// Returns the state of a node whose verdict is [`Verdict::AwaitQuorum`].
+    pub(super) fn awaiting_state(&self) -> NodeState {
+        if self.shard.is_none() {
+            return NodeState::awaiting_quorum();
+        }
+        let why =
+            "it is empty, and stays so until shard 0 is available to confirm the number of shards";
+        NodeState::Quarantined { until: None, why: why.to_owned() }
+    }
+
     /// Returns the state that an ordinary client would report for the node after connecting.
     pub(super) fn forecast(&self, index: usize, view: &FleetView, at: &At) -> NodeState {
         let observed = match self.outlook(index, view, at) {
@@ -67,7 +77,7 @@ impl Fleet {
                 return Outlook::Decided(NodeState::Refused { why: refusal.to_string() });
             }
             Verdict::Loading => return Outlook::Decided(NodeState::loading()),
-            Verdict::AwaitQuorum => return Outlook::Decided(NodeState::awaiting_quorum()),
+            Verdict::AwaitQuorum => return Outlook::Decided(self.awaiting_state()),
             Verdict::Unknown => None,
             Verdict::Write(marker) => Some(*marker),
             Verdict::Vote | Verdict::Wait { .. } | Verdict::InspectOthers { .. } => {

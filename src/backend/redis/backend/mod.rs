@@ -26,7 +26,7 @@ use self::{
     occupancy::MAX_KEYS,
 };
 use super::{
-    admission::{long_ttl, registry::NodeRegistry},
+    admission::{long_ttl, registry::NodeRegistry, shared_layout::SharedLayout},
     driver::{Common, NodeDriver},
     protocol::{Node, admin::Admin, raw_keys::is_own_value},
     quorum::{Quorum, acquire::acquire, attempt::Granted, lease::Lease, renewal::Watchdog},
@@ -39,6 +39,7 @@ use super::{
 use crate::{
     backend::{
         headroom::Headroom,
+        heartbeat::Heartbeat,
         interface::{
             Administration, Grant, INSPECT_ONLY, JobRecords, Locks, Occupancy, Pending, PolledLock,
             READ_ONLY, RecordKind, States,
@@ -46,7 +47,7 @@ use crate::{
         slot_turns::SlotTurns,
         status::{NodeEvents, StatusReceiver},
     },
-    runtime::{Environment, Mutex},
+    runtime::{Clock, Environment, Mutex},
     types::{
         AcquireError, Answer, ConnectError, Diagnosis, Drained, FailedAttempt, FencingToken,
         Holder, Key, LockParams, NodeOutcome, NodeReports, OptionsError, OwnerId, RawKeyError,
@@ -58,6 +59,19 @@ use crate::{
 const HAND_OFF_TTL: Duration = Duration::from_secs(2);
 const NOT_PERSISTENT: &str = "restarts without its locks and job records, so a crash can repeat jobs, and can allow two holders on localhost or with a TTL above 10 s: CONFIG SET appendonly yes, or set existing_fleet in all programs";
 const MAKE_PERMANENT: &str = "; a restart reverts that command unless you also change the server's config file (redis.conf) or your provider's settings";
+
+/// The state that the backends of one client share. A sharded client has one backend for each shard.
+#[derive(Clone)]
+pub(crate) struct ClientState {
+    pub(super) layout: Arc<SharedLayout>,
+    heartbeat: Arc<Heartbeat>,
+}
+
+impl ClientState {
+    pub(crate) fn new(clock: Clock) -> Self {
+        Self { layout: Arc::default(), heartbeat: Arc::new(Heartbeat::new(clock)) }
+    }
+}
 
 pub(crate) struct RedisBackend {
     quorum: Arc<Quorum>,
@@ -82,6 +96,7 @@ impl RedisBackend {
         defaults: LockParams,
         max_in_flight: usize,
         environment: &Environment,
+        ClientState { layout, heartbeat }: ClientState,
     ) -> Arc<Self> {
         let Environment { spawner, clock, random, .. } = environment;
         let LockParams { ttl, node_timeout, drift, .. } = defaults;
@@ -93,7 +108,13 @@ impl RedisBackend {
         // that this client's acquisitions let those waiters go first.
         let legacy_yield = Arc::default();
         let common = Common::new(max_in_flight, node_timeout, drift, &legacy_yield, random);
-        let registry = Arc::new(NodeRegistry::new(fleet, millis(ttl), *clock, random.clone()));
+        let registry = Arc::new(NodeRegistry::new(
+            fleet,
+            millis(ttl),
+            *clock,
+            random.clone(),
+            Arc::clone(&layout),
+        ));
         for node in &nodes {
             node.set_keys(registry.keys());
         }
@@ -109,7 +130,7 @@ impl RedisBackend {
             tasks.push(task);
         }
         let max_renewals_in_flight = max_in_flight.div_ceil(2);
-        let (watchdog, renewals) = Watchdog::new(*clock, max_renewals_in_flight);
+        let (watchdog, renewals) = Watchdog::new(*clock, max_renewals_in_flight, heartbeat, layout);
         tasks.push(spawner.spawn(renewals));
 
         let quorum = Quorum::new(

@@ -95,8 +95,7 @@ pub(crate) async fn prepare<N: Node + Admin>(
 impl<N: Node + Admin> Nodes<N> {
     /// Returns the time after which every lost lock with an ordinary TTL has expired.
     fn wait(&self, unmirrored_for: Duration) -> Duration {
-        let longest = self.ttl.saturating_add(unmirrored_for);
-        longest.saturating_add(self.fleet.drift.over(longest))
+        self.fleet.with_drift(self.ttl.saturating_add(unmirrored_for))
     }
 
     /// Fails if the nodes cannot be admitted.
@@ -257,9 +256,9 @@ impl<N: Node + Admin> Nodes<N> {
                 Err(cause) => return Err(failed(server.node, cause).into()),
             };
             let locks = server.read_named(RecordKind::Lock, &names).await?;
-            let long_lock = locks
-                .into_iter()
-                .find(|lock| lock.remaining > self.ttl && !lock.value.ends_with(DETACHED));
+            let long_lock = locks.into_iter().find(|lock| {
+                lock.remaining > self.fleet.key_ttl(self.ttl) && !lock.value.ends_with(DETACHED)
+            });
             if let Some(lock) = long_lock {
                 return Err(AdmitError::Held { lock: Some(lock.name), ttl: lock.remaining });
             }

@@ -2,3 +2,4 @@
 
 pub(crate) mod reset;
 pub(crate) mod admit;
+pub(crate) mod admit_shards;

@@ -4,6 +4,7 @@
 //! and after a reconnection cannot be confused. Higher layers depend only on these traits.
 
 pub(crate) mod marker;
+pub(crate) mod shard;
 pub(crate) mod server_info;
 mod operation;
 mod compact;
@@ -217,6 +218,12 @@ pub trait Link: sealed::Sealed + Send + Sync + 'static {
     /// Returns a future that confirms that this server is still the master, or `None` if it is
     /// standalone. Earlier grants count only after confirmation. A failure closes the connection.
     fn confirmed(&self) -> Option<BoxFuture<'static, Result<(), NodeFailure>>> {
+        None
+    }
+
+    /// Returns the time since the start of the latest successful confirmation of this server in its
+    /// failover epoch, or `None` if a later one has failed.
+    fn confirmation_age(&self) -> Option<Duration> {
         None
     }
 

@@ -32,8 +32,10 @@ use super::{
 use crate::{
     backend::{
         headroom::{Demand, Headroom},
+        heartbeat::Heartbeat,
         loss::expire_without_runtime,
         redis::{
+            admission::shared_layout::SharedLayout,
             driver::{Delivery, Inbox, ReplyTo},
             safety::{
                 Reply,
@@ -91,17 +93,20 @@ impl Watchdog {
     pub(crate) fn new(
         clock: Clock,
         max_count: usize,
+        heartbeat: Arc<Heartbeat>,
+        layout: Arc<SharedLayout>,
     ) -> (Arc<Self>, impl Future<Output = ()> + Send + 'static) {
         let shared = Arc::new(Shared {
             clock,
             schedule: Mutex::new(Schedule::default()),
-            headroom: Arc::new(Headroom::new(clock, max_count)),
+            headroom: Arc::new(Headroom::new(clock, max_count).with_heartbeat(heartbeat)),
             wake: Notify::new(),
             polling: Mutex::new(()),
             last_id: AtomicU64::new(0),
         });
         let task = Task {
             shared: Arc::clone(&shared),
+            layout,
             inbox: Arc::default(),
             max_count,
             waiting: BTreeMap::new(),
@@ -298,6 +303,7 @@ impl Renewal {
 
 struct Task {
     shared: Arc<Shared>,
+    layout: Arc<SharedLayout>,
     inbox: Arc<Inbox>,
     /// The limit on undecided renewals. Decided rounds that still await slow nodes do not count.
     max_count: usize,
@@ -338,6 +344,9 @@ impl Task {
         let _polling = shared.polling.lock();
         let now = self.shared.clock.now();
         self.time_out_rounds(now);
+        if self.layout.conflict().is_some() {
+            self.lose_all(now);
+        }
 
         loop {
             let due = shared.schedule().take_due(now);
@@ -368,6 +377,14 @@ impl Task {
         let outstanding_renewals = self.waiting.len().saturating_add(self.rounds.len());
         shared.headroom.update(demand, outstanding_renewals);
         next
+    }
+
+    /// Ends all leases, because clients with another layout may grant their locks. The keys stay.
+    fn lose_all(&self, now: Moment) {
+        let held: Vec<_> = self.shared.schedule().due.values().cloned().collect();
+        for lease in held {
+            lease.judge(Ownership::Gone, now, *lease.params);
+        }
     }
 
     /// Returns when to poll again, and records that time in the schedule.

@@ -11,10 +11,11 @@
 //! vote, however late the request runs. An owner reclaims only until the node has confirmed its key
 //! in that quarantine, so that a later deletion stands.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use super::{
     request::{Ended, HeldVote, Reply, Request, Stamp},
+    reuse::{Reuse, add_margin},
     waiters::Waiters,
 };
 use crate::{
@@ -64,6 +65,8 @@ pub(crate) struct Permission {
     pub(super) longest_ms: u64,
     /// `None` if the node may only extend the keys that it has.
     pub(super) marker_id: Option<MarkerId>,
+    /// Set on a shard.
+    pub(super) reuse: Option<Reuse>,
 }
 
 /// An operation that may be sent. Drivers send nothing else on a lock.
@@ -208,7 +211,7 @@ impl Gate {
         waiters: &mut Waiters<T>,
         reply_to: &T,
     ) -> Option<Cleared> {
-        let Request { operation, stamp, vote } = request;
+        let Request { mut operation, stamp, vote } = request;
         if stamp.node != self.node || !self.applies_to(run_id) {
             return None;
         }
@@ -221,7 +224,31 @@ impl Gate {
         }
         let names_marker = operation.is_grant() || vote.is_some();
         let marker_id = if names_marker { self.marker_id().cloned() } else { None };
+        self.cover_reuse(&mut operation);
         Some(Cleared { operation, stamp, marker_id })
+    }
+
+    fn reuse(&self) -> Option<Reuse> {
+        self.permission.as_ref()?.reuse
+    }
+
+    fn cover_reuse(&self, operation: &mut Operation) {
+        if self.reuse().is_some() {
+            add_margin(operation);
+        }
+    }
+
+    /// Whether the reply to `operation` needs no confirmation of its own.
+    ///
+    /// `latest_round` returns the time, and the age of the master's latest confirmation, read in
+    /// that order.
+    pub(crate) fn may_reuse(
+        &self,
+        operation: &Operation,
+        latest_round: impl FnOnce() -> Option<(Moment, Duration)>,
+    ) -> bool {
+        let Some(reuse) = self.reuse() else { return false };
+        latest_round().is_some_and(|(now, age)| reuse.covers(operation, now.before(age), now))
     }
 
     /// Returns a release, which needs no permission. Unless `keep_ms` is 0, it restores a detached lock.
@@ -259,7 +286,8 @@ impl Gate {
         }
 
         let HeldVote { idle_ms, token, .. } = vote;
-        let operation = Operation::Refill { key, owner, ttl_ms, idle_ms, token };
+        let mut operation = Operation::Refill { key, owner, ttl_ms, idle_ms, token };
+        self.cover_reuse(&mut operation);
         Some(Cleared { operation, stamp, marker_id: Some(sent_with.clone()) })
     }
 

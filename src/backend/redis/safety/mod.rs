@@ -18,6 +18,7 @@ mod votes;
 mod lease;
 pub(crate) mod decode;
 mod waiters;
+pub(crate) mod reuse;
 mod gate;
 pub(crate) mod admission;
 #[cfg(test)]

@@ -8,6 +8,7 @@ use url::Url;
 
 use super::deployment_url;
 use crate::{
+    backend::redis::protocol::shard::MAX_SHARDS,
     runtime::resolver::Resolver,
     types::{
         ConfigError, Credentials, CredentialsCallback, NodeName, redacted, urls::split_scheme,
@@ -54,11 +55,13 @@ pub(crate) struct Endpoint {
     /// Whether the URL's scheme requires TLS. The connector adds it to `config`.
     pub(super) requires_tls: bool,
     pub(super) sentinel_credentials: Option<Credentials>,
+    /// The URL's `shards` parameter.
+    pub(super) shards: Option<usize>,
 }
 
 impl From<Config> for Endpoint {
     fn from(config: Config) -> Self {
-        Self { config, requires_tls: false, sentinel_credentials: None }
+        Self { config, requires_tls: false, sentinel_credentials: None, shards: None }
     }
 }
 
@@ -144,7 +147,7 @@ impl Kind {
                 "sentinelUsername",
                 "sentinelPassword",
             ],
-            Self::Cluster => &["node"],
+            Self::Cluster => &["node", "shards"],
         }
     }
 }
@@ -186,7 +189,20 @@ fn parse(text: &str) -> Result<Endpoint, String> {
     };
     let sentinel_credentials = parameter(&url, "sentinelPassword")
         .map(|password| Credentials { username: parameter(&url, "sentinelUsername"), password });
-    Ok(Endpoint { config, requires_tls, sentinel_credentials })
+    Ok(Endpoint { config, requires_tls, sentinel_credentials, shards: shards(&url)? })
+}
+
+/// An empty value is an error, because an unset variable must not select another layout.
+fn shards(url: &Url) -> Result<Option<usize>, String> {
+    let mut values = url.query_pairs().filter(|(name, _)| name == "shards");
+    let Some((_, value)) = values.next() else { return Ok(None) };
+    if values.next().is_some() {
+        return Err("`shards` is given twice".into());
+    }
+    match value.parse() {
+        Ok(count @ 1..=MAX_SHARDS) => Ok(Some(count)),
+        _ => Err(format!("`shards` must be a number from 1 to {MAX_SHARDS}")),
+    }
 }
 
 /// Returns the user name or password, which is either `encoded` before the host, or a query parameter
@@ -250,6 +266,9 @@ fn parse_syntax(kind: Kind, rest: &str) -> Result<Url, String> {
 fn check_query(kind: Kind, url: &Url) -> Result<(), String> {
     let known = [&COMMON_PARAMETERS, kind.parameters()].concat();
     let accepted = [&*known, &TLS_PARAMETERS, &IGNORED_PARAMETERS].concat();
+    if kind != Kind::Cluster && parameter(url, "shards").is_some() {
+        return Err("`shards` requires a redis-cluster:// URL".into());
+    }
     if url.query_pairs().any(|(name, _)| !accepted.contains(&&*name)) {
         return Err(format!("unknown query parameter; expected one of {}", known.join(", ")));
     }

@@ -23,6 +23,14 @@ impl Server {
         }
     }
 
+    /// Returns the `shards` parameter of a Cluster's URL.
+    pub(crate) fn shards(&self) -> Result<Option<usize>, ConfigError> {
+        match self {
+            Self::Url(url) | Self::Named(_, url) => Ok(Endpoint::parse(url)?.shards),
+            Self::Config(_) => Ok(None),
+        }
+    }
+
     /// Creates a client's only node, and returns it with the effective key prefix.
     pub(crate) fn single(
         &self,
@@ -65,6 +73,19 @@ mod tests {
         let error =
             Server::Config(Box::new(config)).single(&ConnectOptions::default(), "").unwrap_err();
         assert!(matches!(error, ConfigError::NotStandalone { .. }), "{error:?}");
+    }
+
+    #[test]
+    fn shard_count_is_checked() {
+        let shards = |query: &str| Server::Url(format!("redis-cluster://a,b{query}")).shards();
+        assert_eq!(["", "?shards=1", "?shards=16"].map(shards), [None, Some(1), Some(16)].map(Ok));
+        for invalid in ["", "0", "17", "-1", "two", "2&shards=3"] {
+            let error = shards(&format!("?shards={invalid}")).unwrap_err().to_string();
+            assert!(error.contains("`shards`"), "{error}");
+        }
+
+        let error = Server::Url("redis://a?shards=2".to_owned()).shards().unwrap_err();
+        assert!(error.to_string().contains("requires a redis-cluster://"), "{error}");
     }
 
     #[test]

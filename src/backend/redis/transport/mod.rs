@@ -154,8 +154,24 @@ impl RedisNode {
 
         let node = Self::new(name, endpoint, options)?;
         let marker = FleetKeys::with_prefix(key_prefix).marker;
-        let discovery = Discovery::new(node.name.clone(), &node.connector, marker);
-        Ok(Self { discovery: Some(Arc::new(discovery)), ..node })
+        let discovery =
+            Discovery::of_shards(node.name.clone(), &node.connector, vec![marker]).pop();
+        Ok(Self { discovery: discovery.map(Arc::new), ..node })
+    }
+
+    /// Splits the node of a Cluster into one for each shard, given their names and key prefixes.
+    pub(crate) fn into_shards(self, shards: &[(NodeName, String)]) -> Vec<Self> {
+        let markers = shards.iter().map(|(_, prefix)| FleetKeys::with_prefix(prefix).marker);
+        let discoveries = Discovery::of_shards(self.name, &self.connector, markers.collect());
+        let nodes = shards.iter().zip(discoveries).map(|((name, _), discovery)| Self {
+            name: name.clone(),
+            connector: Arc::clone(&self.connector),
+            discovery: Some(Arc::new(discovery)),
+            forbidden: Arc::default(),
+            mirroring: Arc::default(),
+            is_serverless: self.is_serverless,
+        });
+        nodes.collect()
     }
 
     fn new(

@@ -26,7 +26,7 @@ const WRITES_NOT_CHECKED: &str = "not checked: whether writes succeed, because d
 /// The nodes, as a new client finds them.
 struct Survey {
     nodes: Vec<NodeStatus>,
-    /// Whether the client could lock, or why it failed to connect.
+    /// Whether the client could lock any name, or why it failed to connect.
     can_lock: Result<bool, Failure>,
 }
 
@@ -88,7 +88,8 @@ async fn job_records(observer: Option<&Locker>) -> Option<(&'static str, &'stati
 async fn survey(fleet: &Fleet, observer: Option<&Locker>) -> Survey {
     match (fleet.connect().await, observer) {
         (Ok(locker), _) => {
-            Survey { nodes: settled(&locker).await, can_lock: Ok(locker.is_ready()) }
+            let nodes = settled(&locker).await;
+            Survey { nodes, can_lock: Ok(locker.shards().iter().all(Locker::is_ready)) }
         }
         (Err(failure), Some(observer)) => {
             Survey { nodes: settled(observer).await, can_lock: Err(failure) }

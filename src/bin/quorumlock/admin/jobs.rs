@@ -76,7 +76,9 @@ pub(crate) async fn jobs(fleet: &Fleet, Jobs { action, json }: Jobs) -> Result<E
         None if !json => overview(&fleet.connect().await?).await,
         None | Some(JobsAction::List) => records::list(&fleet.connect().await?, json).await,
         Some(JobsAction::Status { name }) => {
-            status(&fleet.connect().await?, name.as_deref(), json).await
+            let locker = fleet.connect().await?;
+            let locker = if let Some(name) = &name { locker.for_lock(name) } else { locker };
+            status(&locker, name.as_deref(), json).await
         }
         Some(JobsAction::Pause { name }) => control(fleet, &name, Control::Pause, json).await,
         Some(JobsAction::Resume { name }) => control(fleet, &name, Control::Resume, json).await,
@@ -130,11 +132,8 @@ async fn other_records(locker: &Locker) -> Result<Vec<Value>, Failure> {
 
 /// Describes the quarantine that keeps replicas from registering their jobs, if there is one.
 fn quarantine(locker: &Locker) -> Option<String> {
-    if locker.is_ready() {
-        return None;
-    }
-
-    let mut nodes = locker.nodes().into_iter();
+    let unready = locker.shards().into_iter().filter(|shard| !shard.is_ready());
+    let mut nodes = unready.flat_map(|shard| shard.nodes());
     let node = nodes.find(|node| matches!(node.state, NodeState::Quarantined { .. }))?;
     Some(format!("{} is {}", node.node, node.state))
 }
@@ -228,7 +227,7 @@ async fn control(
     let shown = printable(name);
     // During a quarantine, the library accepts any name, because the servers may have lost the job.
     // Warn if the request was stored for a job that cannot be found.
-    if let Some(cause) = quarantine(&locker) {
+    if let Some(cause) = quarantine(&locker.for_lock(name)) {
         if result.is_ok() {
             let is_known_job = matches!(locker.job(name).await, Ok(Some(_)));
             if !is_known_job {
@@ -253,7 +252,7 @@ async fn control(
 async fn remove(fleet: &Fleet, name: &str, wait: Duration, as_json: bool) -> Result<End, Failure> {
     let locker = fleet.connect_with(|builder| fleet.for_admin(builder).wait(wait)).await?;
     // If the client does not become ready, the next call fails and reports the outage.
-    locker.wait_until_ready().await.ok();
+    locker.for_lock(name).wait_until_ready().await.ok();
     let removed = locker.remove_job(name).await;
     locker.shutdown().await;
 

@@ -64,7 +64,7 @@ pub(super) async fn reset(
 ) -> Result<End, Failure> {
     let locker = fleet.connect_with(|builder| fleet.for_admin(builder).wait_timeout(wait)).await?;
     // If the client does not become ready, the next call fails and reports the outage.
-    locker.wait_until_ready().await.ok();
+    locker.for_lock(key).wait_until_ready().await.ok();
     let deleted = locker.reset_completion(key).await;
     locker.shutdown().await;
 

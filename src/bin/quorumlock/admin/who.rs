@@ -22,8 +22,9 @@ const MAX_NAME_LEN: usize = 1024;
 
 /// Prints the holders of the matching locks. Like `grep`, exits with 1 if there is no match.
 pub(crate) async fn who(fleet: &Fleet, who: Who) -> Result<End, Failure> {
-    let locker = fleet.connect().await?;
+    let mut locker = fleet.connect().await?;
     let held = if let Some(name) = &who.name {
+        locker = locker.for_lock(name);
         holders(&locker, name).await?
     } else {
         let listed = locker.holders_with_prefix(&who.prefix.unwrap_or_default()).await;
@@ -99,7 +100,7 @@ pub(crate) fn failure(action: &str, error: &AcquireError) -> Failure {
 /// Forces the release of a lock after the operator's confirmation. Exits with 1 if the lock is not
 /// held or the operator declines.
 pub(crate) async fn free(fleet: &Fleet, free: Free) -> Result<End, Failure> {
-    let locker = fleet.connect().await?;
+    let locker = fleet.connect().await?.for_lock(&free.name);
     let name = printable(&free.name);
 
     // `holders` also lists the permits, writer and readers under this name. If the lock with

@@ -69,7 +69,7 @@ impl<'a> Session<'a> {
             builder.ttl(ttl).node_timeout(part(ttl, 10)).renew_every(part(ttl, 4))
         };
         Ok(Self {
-            locker: wait.open(fleet, options)?,
+            locker: wait.open(fleet, options)?.for_lock(&task.name),
             signals,
             task,
             outage: Outage::default(),

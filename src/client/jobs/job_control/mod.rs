@@ -79,6 +79,15 @@ impl Locker {
     /// ```
     pub async fn jobs(&self) -> Result<Vec<JobStatus>, AcquireError> {
         self.wait_for_startup().await?;
+        let mut jobs = Vec::new();
+        for shard in self.shards() {
+            jobs.extend(shard.jobs_of_shard().boxed().await?);
+        }
+        jobs.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(jobs)
+    }
+
+    async fn jobs_of_shard(&self) -> Result<Vec<JobStatus>, AcquireError> {
         let mut names = Vec::from_iter(self.backend.list(RecordKind::History, "").await?);
         names.retain(|name| check_name(name).is_ok());
 
@@ -108,7 +117,9 @@ impl Locker {
         self.wait_for_startup().await?;
         let job = self.job_status(name).boxed().await?;
         if job.is_none() {
-            self.check_jobs_are_known().map_err(|error| error.context("find the job", name))?;
+            self.for_lock(name)
+                .check_jobs_are_known()
+                .map_err(|error| error.context("find the job", name))?;
         }
         Ok(job)
     }
@@ -129,7 +140,7 @@ impl Locker {
         };
 
         let retry_at = self.next_retry(name, &history, pause).await;
-        let now = self.unix_ms();
+        let now = self.unix_ms(name);
         // Replicas may have registered different schedules. Show the latest, preferring those in use.
         let deployment = history.deployment(now);
         let next_occurrence_at = deployment.map(|deployment| deployment.next);
@@ -243,7 +254,7 @@ impl Locker {
 
         // Even an unknown job is resumed, because the servers may have lost it with its pause.
         let (was_paused, resumed) = self.set_pause(name, RequestState::Closed).boxed().await?;
-        if was_paused || self.is_quarantined() {
+        if was_paused || self.is_quarantined(name) {
             self.spread_resumption(name, resumed).boxed().await?;
         }
         known.map(|()| was_paused)
@@ -282,12 +293,12 @@ impl Locker {
     pub async fn trigger_job(&self, name: &str) -> Result<bool, JobError> {
         self.check_job(name).boxed().await?;
         let stored = self.read_request(RecordKind::Trigger, name).boxed().await?;
-        let now = self.unix_ms();
+        let now = self.unix_ms(name);
         let update = stored.open(now);
 
         if stored.is_pending(now) {
             // After a restart, this may be an old request from a snapshot, which replicas close again.
-            if self.is_quarantined() {
+            if self.is_quarantined(name) {
                 self.update_trigger(name, update.stamped(now)).boxed().await?;
             }
             return Ok(false);
@@ -314,7 +325,7 @@ impl Locker {
     pub async fn cancel_job_trigger(&self, name: &str) -> Result<bool, JobError> {
         self.check_job(name).boxed().await?;
         let stored = self.read_request(RecordKind::Trigger, name).boxed().await?;
-        let now = self.unix_ms();
+        let now = self.unix_ms(name);
 
         // A failed call may have left its withdrawal on a minority. A closed record stays,
         // because the replica that wrote it may be about to start the run.
@@ -382,7 +393,7 @@ impl Locker {
         )?;
         let pause = JobRequest::parse(pause);
         let trigger = JobRequest::parse(trigger);
-        let now = self.unix_ms();
+        let now = self.unix_ms(name);
 
         let has_request = pause.is_open() || trigger.is_open();
         if history.is_none() && !has_request {
@@ -413,7 +424,7 @@ impl Locker {
     async fn check_job(&self, name: &str) -> Result<(), JobError> {
         check_name(name).map_err(AcquireError::from)?;
         self.wait_for_startup().await?;
-        if self.read_history(name).await?.is_none() && !self.is_quarantined() {
+        if self.read_history(name).await?.is_none() && !self.is_quarantined(name) {
             return Err(JobError::Unknown { name: name.to_owned() });
         }
         Ok(())
@@ -435,7 +446,7 @@ impl Locker {
     }
 
     /// The time that schedules follow: that of the servers, if they report one.
-    pub(in crate::client) fn unix_ms(&self) -> u64 {
-        self.backend.unix_ms().unwrap_or_else(|| self.clock.unix_ms())
+    pub(in crate::client) fn unix_ms(&self, name: &str) -> u64 {
+        self.backend_for(name).unix_ms().unwrap_or_else(|| self.clock.unix_ms())
     }
 }

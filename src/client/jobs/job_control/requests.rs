@@ -42,7 +42,7 @@ impl Locker {
         let mut has_changed = false;
         loop {
             let stored = self.read_request(RecordKind::Pause, name).await?;
-            let now = self.unix_ms();
+            let now = self.unix_ms(name);
             let is_change = stored.is_open() != should_pause;
             // A failed write may still have been applied. The retry then finds the job already in
             // `state`, although this call changed it, so `has_changed` stays true once it is set.
@@ -156,8 +156,9 @@ impl Locker {
     }
 
     /// Whether too few nodes can vote, and at least one of them is quarantined.
-    pub(super) fn is_quarantined(&self) -> bool {
-        self.is_quarantined_with(&self.nodes())
+    pub(super) fn is_quarantined(&self, name: &str) -> bool {
+        let shard = self.for_lock(name);
+        shard.is_quarantined_with(&shard.nodes())
     }
 
     fn is_quarantined_with(&self, nodes: &[NodeStatus]) -> bool {

@@ -288,7 +288,7 @@ impl<'a> Scheduler<'a> {
         let _monitoring = self.monitor.spawn();
         loop {
             // The servers' clocks may be unknown until the client is ready.
-            while !self.locker.is_ready() {
+            while !self.locker.for_lock(self.name).is_ready() {
                 self.sleep(RETRY_DELAY).boxed().await?;
             }
 
@@ -342,7 +342,7 @@ impl<'a> Scheduler<'a> {
     }
 
     fn now(&self) -> u64 {
-        self.locker.unix_ms()
+        self.locker.unix_ms(self.name)
     }
 
     /// Sleeps for `duration`. Fails if the scheduler stops.

@@ -95,12 +95,12 @@ impl Monitor {
 
     /// Returns the newer of the stored pause record and the one that this replica remembers.
     pub(super) fn merge_known_pause(&self, stored: JobRequest) -> JobRequest {
-        self.pause.lock().merge(stored, self.locker.unix_ms())
+        self.pause.lock().merge(stored, self.locker.unix_ms(&self.name))
     }
 
     /// Returns the stored trigger, unless this replica remembers that it was started or withdrawn.
     pub(super) fn merge_known_trigger(&self, stored: JobRequest) -> JobRequest {
-        self.trigger.lock().merge(stored, self.locker.unix_ms())
+        self.trigger.lock().merge(stored, self.locker.unix_ms(&self.name))
     }
 
     /// Resolves when a read that starts after this call meets the condition.

@@ -5,6 +5,7 @@ use tokio::time::sleep;
 
 use super::{
     super::{
+        current::is_ready_for,
         history::{Call, Event, Mode, Outcome},
         plan::Recipe,
     },
@@ -21,9 +22,10 @@ pub(super) async fn probe(client: &Client) {
     let call = Call::Acquire(Recipe::Probe);
     loop {
         let since = client.now();
-        let was_ready = locker.is_ready();
-        let result = locker.try_acquire_fenced(&client.new_name()).await;
-        if was_ready == locker.is_ready() {
+        let name = client.new_name();
+        let was_ready = is_ready_for(locker, &name);
+        let result = locker.try_acquire_fenced(&name).await;
+        if was_ready == is_ready_for(locker, &name) {
             client.append(Event::Ready(was_ready));
         }
         let outcome = result.map_or_else(Outcome::from, |_| Outcome::Ok);

@@ -8,7 +8,7 @@ use quorumlock::conformance::chaos::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{Failover, Topology};
+use super::{Failover, Topology, crash};
 use crate::support::deployment::{Cluster, Deployment, is_master};
 
 /// Exceeds the 5 s after which a replica abandons a manual failover.
@@ -31,6 +31,10 @@ impl Topology for Cluster {
         let others: Vec<_> =
             (0..servers.len()).filter(|index| ![master, replica].contains(index)).collect();
         let other = stage.dice.pick(&others);
+        // The other masters only store locks if the clients are sharded.
+        let begin_on_other = |effects: &[Effect]| {
+            if failover.is_sharded { stage.begin(&[0], effects) } else { stage.begin(&[], &[]) }
+        };
         match name {
             // The master stops its writes until the replica has all of them, so nothing is lost.
             "switchover" => {
@@ -51,9 +55,15 @@ impl Topology for Cluster {
                 failover.wait_for_successor(master).await;
                 cluster.attach(replica);
             }
-            "other master crash" => failover.crash_other(stage, other).await,
+            "other master crash" => {
+                let effects = [Self::DATA_LOSS, &[Stall]].concat();
+                let _fault = begin_on_other(&effects);
+                crash(&servers[other]);
+                stage.wait().await;
+                failover.bring_back(stage, other).await;
+            }
             "other master pause" => {
-                let _fault = stage.begin(&[], &[]);
+                let _fault = begin_on_other(&[Stall]);
                 servers[other].freeze();
                 stage.wait().await;
                 servers[other].thaw();

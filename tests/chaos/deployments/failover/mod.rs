@@ -30,6 +30,14 @@ pub(super) const KINDS: &[Kind] = &[
     Kind { name: Cluster::NAME, settings: SETTINGS, start: Failover::<Cluster>::start },
 ];
 
+/// A shard on each master. A fault of any shard is declared for the whole deployment, so
+/// `tests/failover` checks that the others keep working.
+pub(crate) const SHARDED: Kind = Kind {
+    name: "cluster-sharded",
+    settings: SETTINGS,
+    start: |plan| Box::new(Failover { is_sharded: true, ..Failover::<Cluster>::new(plan) }),
+};
+
 const COMMON_FAULTS: [&str; 8] = [
     "master crash",
     "master pause",
@@ -62,11 +70,16 @@ trait Topology: deployment::Deployment + Sized + 'static {
 struct Failover<T> {
     topology: Arc<T>,
     ttl: Duration,
+    is_sharded: bool,
 }
 
 impl<T: Topology> Failover<T> {
+    fn new(plan: &Plan) -> Self {
+        Self { topology: Arc::new(T::launch()), ttl: plan.ttl, is_sharded: false }
+    }
+
     fn start(plan: &Plan) -> Box<dyn Servers> {
-        Box::new(Self { topology: Arc::new(T::launch()), ttl: plan.ttl })
+        Box::new(Self::new(plan))
     }
 
     /// Runs a step that blocks for long, while the schedule goes on delivering tickets and ending pauses.
@@ -197,6 +210,6 @@ impl<T: Topology> Deployment for Failover<T> {
 
 impl<T: Topology> Servers for Failover<T> {
     fn urls(&self, _role: &Role) -> String {
-        self.topology.url()
+        self.topology.url() + if self.is_sharded { "&shards=3" } else { "" }
     }
 }

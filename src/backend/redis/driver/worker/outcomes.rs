@@ -9,7 +9,7 @@ use crate::{
             connection::Connection,
             in_flight::{Call, LockRequest},
         },
-        protocol::{HandedOver, Node, Operation},
+        protocol::{HandedOver, Link, Node, Operation},
         safety::{Cleared, Reply},
     },
     runtime::due_after,
@@ -158,14 +158,22 @@ impl<N: Node> Worker<N> {
 
         // With Sentinel or Cluster, a success only counts once the server's peers confirm that it is still
         // the master.
-        if needs_confirmation(request.operation(), outcome) {
+        if !needs_confirmation(request.operation(), outcome) {
+            request.answer(reply);
+        } else if self.is_recently_confirmed(request.operation()) {
+            request.answer(reply.confirmed(Ok(())));
+        } else {
             let LockRequest { deadline, timeout, .. } = request;
             self.confirmations.deliver(&self.connection, deadline, timeout, |confirmed| {
                 request.answer(reply.confirmed(confirmed));
             });
-        } else {
-            request.answer(reply);
         }
+    }
+
+    fn is_recently_confirmed(&self, operation: &Operation) -> bool {
+        let Connection::Open { link, .. } = &self.connection else { return false };
+        let latest_round = || Some((self.admission.now(), link.confirmation_age()?));
+        self.admission.gate.may_reuse(operation, latest_round)
     }
 
     /// Notifies an owner of a hand-off, or of a forced release, which `wake.lua` gives the number 0.

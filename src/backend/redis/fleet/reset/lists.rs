@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     backend::redis::protocol::{Marker, marker::reset_record::Membership},
-    types::NodeName,
+    types::{LayoutError, NodeName},
 };
 
 /// Separates the recorded successors from their quoted key prefix.
@@ -29,6 +29,10 @@ impl Survey {
     pub(super) fn check_lists(&self) -> Result<(), ResetError> {
         for node in &self.nodes {
             let Some(marker) = marker(&node.info) else { continue };
+            if let Some(count) = marker.shard_count() {
+                let cause = LayoutError { stored: Some(count), configured: None }.to_string();
+                return Err(ResetError::Node { node: node.name.clone(), cause });
+            }
             match marker.membership() {
                 Membership::Member(_) => self.check_members(&marker)?,
                 Membership::Suspended(nodes) => self.check_participants(nodes)?,

@@ -29,6 +29,7 @@ mod ttls;
 mod clearing;
 mod progress;
 pub(crate) mod refusal;
+mod layout;
 mod bootstrap;
 mod eviction;
 mod floor;
@@ -40,13 +41,16 @@ use std::time::Duration;
 pub(crate) use self::{
     progress::Progress,
     refusal::Refusal,
-    view::{Bootstrapped, FleetView, Known, Observation},
+    view::{Bootstrapped, FleetView, Known, Layout, Observation},
 };
 
 use self::bootstrap::Newness;
-use super::gate::{MarkerId, Permission};
+use super::{
+    gate::{MarkerId, Permission},
+    reuse::{MARGIN, Reuse},
+};
 use crate::{
-    backend::redis::protocol::{FleetKeys, Inspection, MarkState, Marker},
+    backend::redis::protocol::{FleetKeys, Inspection, MarkState, Marker, shard::Shard},
     runtime::Moment,
     types::{ClockDrift, NodeName, fencing_token::floor_at, millis},
 };
@@ -78,6 +82,8 @@ pub(crate) struct Fleet {
     /// The node names as formatted by [`members`].
     pub(crate) members: String,
     pub(crate) keys: FleetKeys,
+    /// Set if the fleet's only node is a shard of a Cluster.
+    pub(crate) shard: Option<Shard>,
     /// The longest TTL of any client, if configured.
     pub(crate) max_ttl: Option<Duration>,
     pub(crate) drift: ClockDrift,
@@ -110,7 +116,8 @@ pub(crate) enum Verdict {
     Unknown,
     /// The server is loading its data.
     Loading,
-    /// The node is unused, and gets no marker while refused nodes prevent a quorum.
+    /// The node is unused, and gets no marker while refused nodes prevent a quorum, or while
+    /// shard 0 is unavailable.
     AwaitQuorum,
     /// The server is unusable until an operator intervenes.
     Refused(Refusal),
@@ -149,6 +156,7 @@ impl Fleet {
             return Verdict::Loading;
         }
         match self.check(index, view, observed) {
+            Ok(()) if self.awaits_shard_0(view, observed, at.now) => Verdict::Unknown,
             Ok(()) => InspectedNode { fleet: self, view, at, index, observed }.verdict(),
             Err(refusal) => Verdict::Refused(refusal),
         }
@@ -163,12 +171,18 @@ impl Fleet {
     ) -> (Verdict, Option<Permission>) {
         self.note(view, at.now, at.unix_ms);
         let verdict = self.verdict(index, view, at);
-        let permission = self.permission(index, view, &verdict);
+        let permission = self.permission(index, view, &verdict, at.now);
         (verdict, permission)
     }
 
     /// Returns `None` if the node is unreachable, or has no marker for its current process.
-    fn permission(&self, index: usize, view: &FleetView, verdict: &Verdict) -> Option<Permission> {
+    fn permission(
+        &self,
+        index: usize,
+        view: &FleetView,
+        verdict: &Verdict,
+        now: Moment,
+    ) -> Option<Permission> {
         let observed = self.marked_process(index, view)?;
         let marker = self.marker_of(observed)?;
 
@@ -183,7 +197,13 @@ impl Fleet {
         } else {
             None
         };
-        Some(Permission { run_id: marker.run_id.clone(), longest_ms: marker.longest(), marker_id })
+        let reuse = self.shard.map(|_| Reuse::new(now, self.drift));
+        Some(Permission {
+            run_id: marker.run_id.clone(),
+            longest_ms: marker.longest(),
+            marker_id,
+            reuse,
+        })
     }
 
     /// Returns the node's observation if it is reachable and has a marker for its current process.
@@ -191,10 +211,12 @@ impl Fleet {
         view.reachable(index).filter(|observed| self.is_of_process(index, observed))
     }
 
-    /// Returns the node's marker if it belongs to this fleet. A single node matches under any name.
+    /// Returns the node's marker if it belongs to this fleet. A single node matches under any name,
+    /// unless it is a shard.
     fn marker_of<'a>(&self, observed: &'a Observation) -> Option<&'a Marker> {
         let marker = observed.marker.as_ref()?;
-        let are_both_single = self.is_single_node() && !marker.members.contains(',');
+        let are_both_single =
+            self.is_single_node() && self.shard.is_none() && !marker.members.contains(',');
         (marker.members == self.members || are_both_single).then_some(marker)
     }
 
@@ -228,7 +250,14 @@ impl Fleet {
         known.max(explicit_ms).max(view.requested_ms).max(millis(BOOTSTRAP_WAIT))
     }
 
+    /// Returns how long a node keeps the key of a lock with this TTL.
+    pub(crate) fn key_ttl(&self, ttl: Duration) -> Duration {
+        if self.shard.is_some() { ttl.saturating_add(MARGIN) } else { ttl }
+    }
+
+    /// Returns the wait after which every lost lock with this TTL has expired.
     pub(crate) fn with_drift(&self, ttl: Duration) -> Duration {
+        let ttl = self.key_ttl(ttl);
         ttl.saturating_add(self.drift.over(ttl))
     }
 
@@ -303,6 +332,10 @@ impl InspectedNode<'_> {
     /// Returns the verdict on a node without this fleet's marker.
     fn unmarked_verdict(self) -> Verdict {
         let Self { fleet, view, at, observed, .. } = self;
+
+        if let Some(verdict) = fleet.await_layout(view) {
+            return verdict;
+        }
 
         // If locks may be held, the marker must not wait: it keeps other clients from bootstrapping
         // the fleet when the remaining nodes return empty.

@@ -1,13 +1,13 @@
 //! The requirements that a server must meet to be used as a node.
 
-use super::{Fleet, FleetView, Observation};
+use super::{Fleet, FleetView, Layout, Observation};
 use crate::{
     backend::redis::protocol::{
         FleetKeys, Inspection, Marker, Server,
         marker::reset_record::{Membership, advice},
         server_info::MIN_REDIS_VERSION,
     },
-    types::{NodeName, blocking, quorum},
+    types::{LayoutError, NodeName, blocking, quorum},
 };
 
 /// Why a server cannot be a node.
@@ -29,6 +29,8 @@ pub(crate) enum Refusal {
         "it belongs to a different node list ({0}); use that list, or stop all its clients and change it with `quorumlock fleet reset --nodes NEW_URLS --from OLD_URLS`"
     )]
     OtherMembers(String),
+    #[error(transparent)]
+    OtherLayout(LayoutError),
     #[error("it was retired by a fleet reset; {}", advice(.0.as_deref()))]
     Retired(Option<String>),
     #[error(
@@ -73,6 +75,9 @@ impl Fleet {
         view: &FleetView,
         observed: &Observation,
     ) -> Result<(), Refusal> {
+        if let Layout::Conflict(conflict) = view.layout {
+            return Err(Refusal::OtherLayout(conflict));
+        }
         if let Some(marker) = view.removals.get(&index) {
             return Err(foreign(marker));
         }
@@ -129,6 +134,7 @@ impl Fleet {
                 // The address may lead to an unrelated server only for a moment.
                 Err(Refusal::OtherMembers(members))
                     if !members.split(',').any(|member| member == name.as_str()) => {}
+                Err(Refusal::OtherLayout(_)) => {}
                 Err(_) => drop(view.removals.insert(index, marker.clone())),
                 Ok(()) => drop(view.removals.remove(&index)),
             }
@@ -150,6 +156,12 @@ impl Fleet {
         };
         if self.marker_of(observed).is_some() {
             return Ok(());
+        }
+
+        let stored = marker.shard_count();
+        let configured = self.shard.map(|shard| shard.count);
+        if stored.is_some() || configured.is_some() {
+            return Err(Refusal::OtherLayout(LayoutError { stored, configured }));
         }
 
         // A new fleet may take over another fleet's node, but never takes one back. Otherwise two

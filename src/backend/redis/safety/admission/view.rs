@@ -9,6 +9,7 @@ use super::{Fleet, ttls::TtlHistory};
 use crate::{
     backend::redis::protocol::{Inspection, MarkState, Marker},
     runtime::Moment,
+    types::LayoutError,
 };
 
 /// A server with less uptime may have replaced one whose locks are still held. An orchestrator can
@@ -179,6 +180,18 @@ pub(crate) struct Bootstrapped {
     pub(super) floor: u64,
 }
 
+/// What a sharded client knows about the stored [layout](super::layout).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Layout {
+    /// Shard 0 is being inspected or marked.
+    #[default]
+    Pending,
+    /// Shard 0 is unreachable or unusable.
+    Unavailable,
+    Confirmed,
+    Conflict(LayoutError),
+}
+
 /// The observed state of all nodes, by node index.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FleetView {
@@ -197,6 +210,8 @@ pub(crate) struct FleetView {
     pub(crate) removals: BTreeMap<usize, Marker>,
     /// Nodes last inspected before this time must be inspected again.
     pub(crate) inspect_after: Option<Moment>,
+    /// The shards of one client share this.
+    pub(crate) layout: Layout,
 }
 
 /// The effect of an inspection on the view.

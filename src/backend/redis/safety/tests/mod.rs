@@ -6,6 +6,9 @@ mod gate;
 mod lease;
 #[path = "../../../../../tests/models/queue/mod.rs"]
 mod queue_model;
+mod reuse;
+#[path = "../../../../../tests/models/reuse.rs"]
+mod reuse_model;
 mod tally;
 mod waiters;
 
@@ -13,6 +16,7 @@ use std::time::Duration;
 
 use super::{
     request::{HeldVote, Stamp},
+    reuse::Reuse,
     *,
 };
 use crate::{
@@ -51,12 +55,20 @@ fn admitted(id: &str) -> MarkerId {
 
 /// Returns a permission for TTLs of up to 10 s.
 fn permission(marker_id: Option<MarkerId>) -> Permission {
-    Permission { run_id: RUN_ID.to_owned(), longest_ms: 10_000, marker_id }
+    Permission { run_id: RUN_ID.to_owned(), longest_ms: 10_000, marker_id, reuse: None }
 }
 
 fn gate(marker_id: Option<MarkerId>) -> Gate {
     let mut gate = Gate::new(0);
     gate.update(Some(permission(marker_id)));
+    gate
+}
+
+/// Returns the gate of a shard whose latest verdict was at 1 s.
+fn sharded_gate(marker_id: Option<MarkerId>) -> Gate {
+    let reuse = Some(Reuse::new(at(1), ClockDrift::default()));
+    let mut gate = Gate::new(0);
+    gate.update(Some(Permission { reuse, ..permission(marker_id) }));
     gate
 }
 

@@ -5,7 +5,8 @@
 //! of several peers is a round.
 //!
 //! A vote counts only after peers, queried after the vote arrived, report the same server and
-//! failover epoch. Concurrent votes share one round.
+//! failover epoch. Concurrent votes share one round. The shards of a sharded client also share their
+//! peers and rounds, and may rely on a [`recent`] round.
 //!
 //! The client adopts a master and checks its ID before it writes anything. A marker for the same
 //! process and epoch therefore proves adoption to a client that starts during an outage. The marker
@@ -20,19 +21,26 @@ mod report;
 mod resolve;
 mod peers;
 mod query;
+mod recent;
 #[cfg(test)]
 mod tests;
 
 use self::{
     peers::{Peers, Scope},
     query::{PeerConnection, Querier},
+    recent::{RecentRounds, RoundStart},
 };
 use super::{connector::Connector, reply::unreachable};
 use crate::{
-    runtime::{Mutex, MutexGuard},
+    runtime::{Clock, Mutex, MutexGuard, RandomSource},
     types::{Key, NodeFailure, NodeName},
 };
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+    time::Duration,
+};
 
 use fred::{types::config::Server, util::redis_keyslot};
 use tokio::{
@@ -51,12 +59,14 @@ const MAX_HEDGE_DELAY: Duration = Duration::from_millis(100);
 const SLOW_CONNECT: Duration = Duration::from_millis(500);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The discovery of one shard's master.
 pub(super) struct Discovery {
-    /// The marker's key. In a Cluster, all our keys share its slot.
+    /// The marker's key. In a Cluster, all keys of the shard share its slot.
     pub(super) marker: Key,
+    shard: usize,
     shared: Arc<Shared>,
     /// Queries outlive their round, so that a distant peer is connected in time for a later one.
-    queries: Mutex<JoinSet<()>>,
+    queries: Arc<Mutex<JoinSet<()>>>,
 }
 
 struct Shared {
@@ -69,17 +79,20 @@ struct State {
     peers: Peers,
     idle: BTreeMap<Server, Vec<PeerConnection>>,
     hedge_delay: Duration,
+    recent: RecentRounds,
+    /// The shards whose drivers have not stopped.
+    running: BTreeSet<usize>,
 }
 
 impl State {
-    /// Adapts the hedge delay to a successful round, and closes the connections to former peers.
-    fn finish_round(&mut self, round: u64, started: Instant) {
-        // A single shard is confirmed without its slow replicas, so they get the longest delay.
-        let is_single_shard = self.peers.evidence(round).shards() == 1;
-        let min = if is_single_shard { MAX_HEDGE_DELAY } else { MIN_HEDGE_DELAY };
+    /// Adapts the hedge delay to a successful round, and closes the unused connections.
+    fn finish_round(&mut self, round: u64, shard: usize, started: Instant) {
+        // A single master is confirmed without its slow replicas, so they get the longest delay.
+        let is_single_master = self.peers.evidence(round, shard).masters() == 1;
+        let min = if is_single_master { MAX_HEDGE_DELAY } else { MIN_HEDGE_DELAY };
         self.hedge_delay = started.elapsed().saturating_mul(2).clamp(min, MAX_HEDGE_DELAY);
 
-        self.idle.retain(|address, _| self.peers.contains(address));
+        self.idle.retain(|address, _| self.peers.is_in_use(address));
     }
 }
 
@@ -112,17 +125,36 @@ impl Shared {
 }
 
 impl Discovery {
-    pub(super) fn new(node: NodeName, connector: &Arc<Connector>, marker: Key) -> Self {
+    /// Returns the discovery of each shard, given the keys of their markers.
+    pub(super) fn of_shards(
+        node: NodeName,
+        connector: &Arc<Connector>,
+        markers: Vec<Key>,
+    ) -> Vec<Self> {
         let querier = Querier {
             connector: Arc::clone(connector),
-            slot: redis_keyslot(marker.as_str().as_bytes()),
+            slots: markers.iter().map(|key| redis_keyslot(key.as_str().as_bytes())).collect(),
             // Shorter than the connection attempt, so that its error can list the peers' replies.
             timeout: QUERY_TIMEOUT.min(connector.timeout.mul_f64(0.75)),
         };
-        let peers = Peers::new(node, connector.servers().hosts());
-        let state = State { peers, idle: BTreeMap::new(), hedge_delay: MAX_HEDGE_DELAY };
-        let shared = Shared { querier, state: Mutex::new(state), replied: Notify::new() };
-        Self { marker, shared: Arc::new(shared), queries: Mutex::default() }
+        let seeds = connector.servers().hosts();
+        let state = State {
+            peers: Peers::new(node, seeds, markers.len(), RandomSource::System.bits()),
+            idle: BTreeMap::new(),
+            hedge_delay: MAX_HEDGE_DELAY,
+            recent: RecentRounds::default(),
+            running: (0..markers.len()).collect(),
+        };
+        let shared = Arc::new(Shared { querier, state: Mutex::new(state), replied: Notify::new() });
+        let queries = Arc::default();
+
+        let shards = markers.into_iter().enumerate().map(|(shard, marker)| Self {
+            marker,
+            shard,
+            shared: Arc::clone(&shared),
+            queries: Arc::clone(&queries),
+        });
+        shards.collect()
     }
 
     pub(super) fn is_cluster(&self) -> bool {
@@ -133,12 +165,12 @@ impl Discovery {
     /// must follow.
     pub(super) async fn locate(&self) -> Result<Master, NodeFailure> {
         let candidate = |peers: &mut Peers, round: u64| {
-            if let Some(master) = peers.decide(round) {
-                return Some(peers.with_working_address(master));
+            if let Some(master) = peers.decide(round, self.shard) {
+                return Some(peers.with_working_address(self.shard, master));
             }
 
             // The smaller quorum suffices if `verify` finds that another client has adopted the master.
-            let evidence = peers.evidence(round);
+            let evidence = peers.evidence(round, self.shard);
             evidence.find(|master| evidence.confirms(master)).cloned()
         };
         self.round(candidate).await.map_err(|cause| unreachable(&cause))
@@ -153,25 +185,30 @@ impl Discovery {
         self.shared.state().peers.down_after()
     }
 
-    /// Cancels all queries and closes all connections.
+    /// Cancels all queries and closes all connections, unless another shard still needs them.
     pub(super) fn disconnect(&self) {
-        self.queries.lock().abort_all();
-        self.shared.state().idle.clear();
+        let mut state = self.shared.state();
+        state.running.remove(&self.shard);
+        if state.running.is_empty() {
+            self.queries.lock().abort_all();
+            state.idle.clear();
+        }
     }
 
     /// Adopts a master that another client is known to have adopted.
     pub(super) fn adopt(&self, master: &Master) {
-        self.shared.state().peers.adopt(master.clone());
+        self.shared.state().peers.adopt(self.shard, master.clone());
     }
 
     /// Confirms the master, and that it is the server with this ID rather than a new user of its
     /// address.
     pub(super) async fn verify(&self, master: &Master, id: &str) -> Result<(), NodeFailure> {
         let identified = |peers: &mut Peers, round: u64| {
-            let current = peers.decide(round)?;
+            let current = peers.decide(round, self.shard)?;
             let is_ours = peers
-                .evidence(round)
+                .evidence(round, self.shard)
                 .supporters(master)
+                .filter_map(|report| report.of(self.shard))
                 .any(|report| report.expected_id.as_ref().is_none_or(|expected| expected == id));
             Some((current, is_ours))
         };
@@ -191,18 +228,29 @@ impl Discovery {
 
     /// Confirms that this is still the master, using only requests sent from now on.
     pub(super) async fn confirm(&self, master: &Master) -> Result<(), NodeFailure> {
-        let cause = match self.round(Peers::decide).await {
+        let cause = match self.round(|peers, round| peers.decide(round, self.shard)).await {
             Ok(current) if current == *master => return Ok(()),
             Ok(current) => moved(&current),
             Err(cause) => cause,
         };
+
+        let State { peers, recent, .. } = &mut *self.shared.state();
+        recent.failed(self.shard, peers.begin_round());
         Err(NodeFailure::Disconnected { cause })
+    }
+
+    /// Returns the time since the start of the latest round that has confirmed this master.
+    pub(super) fn confirmation_age(&self, master: &Master) -> Option<Duration> {
+        let State { peers, recent, .. } = &mut *self.shared.state();
+        let started = recent.confirming(peers, self.shard, master)?;
+        Some(Clock::System.now().since(started))
     }
 
     /// Queries the peers until `decide` returns a value: first as few as possible, then all of
     /// them.
     async fn round<T>(&self, decide: impl Fn(&mut Peers, u64) -> Option<T>) -> Result<T, String> {
         let started = Instant::now();
+        let at = Clock::System.now();
         let round = self.shared.state().peers.begin_round();
         let stages = [
             (Scope::Minimal, self.shared.state().hedge_delay),
@@ -215,14 +263,15 @@ impl Discovery {
             let mut state = self.shared.state();
             match decided {
                 Ok(Some(value)) => {
-                    state.finish_round(round, started);
+                    state.finish_round(round, self.shard, started);
+                    state.recent.succeeded(RoundStart { number: round, at });
                     return Ok(value);
                 }
                 Ok(None) => {}
                 Err(_elapsed) => state.peers.mark_slow(round),
             }
         }
-        Err(self.shared.state().peers.explain(round))
+        Err(self.shared.state().peers.explain(round, self.shard))
     }
 
     /// Queries the peers in `scope`, and calls `decide` after each reply. Returns `None` if all have
@@ -241,12 +290,12 @@ impl Discovery {
                 if let Some(value) = decide(peers, round) {
                     return Some(value);
                 }
-                let pending = peers.pending(round, scope);
+                let pending = peers.pending(round, self.shard, scope);
                 if pending.is_empty() {
                     return None;
                 }
                 // This only returns requests that have not been sent for this round yet.
-                peers.dispatch(round, &pending, Instant::now())
+                peers.dispatch(round, self.shard, &pending, Instant::now())
             };
 
             self.send(requests);

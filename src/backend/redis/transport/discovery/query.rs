@@ -29,8 +29,8 @@ use crate::{
 
 pub(super) struct Querier {
     pub(super) connector: Arc<Connector>,
-    /// The Cluster slot of all our keys.
-    pub(super) slot: u16,
+    /// The Cluster slot of each shard.
+    pub(super) slots: Vec<u16>,
     /// The limit for one query, including a new connection.
     pub(super) timeout: Duration,
 }
@@ -87,7 +87,7 @@ impl Querier {
             }
 
             let nodes: String = read(client, "CLUSTER", &["NODES"]).await?;
-            Report::of_cluster(&nodes, self.slot, address, self.connector.uses_tls())
+            Report::of_cluster(&nodes, &self.slots, address, self.connector.uses_tls())
                 .ok_or_else(|| unreachable("CLUSTER NODES lists no master for the locks' slot"))
         };
         let report = while_open(task, Box::pin(report)).await?;

@@ -1,7 +1,10 @@
 //! Parses a sentinel's or Cluster node's view of the master.
 //!
 //! The client accepts a master once a quorum of *voters* report it. All sentinels are voters. In a
-//! Cluster, the masters of the other shards are, or the master itself if there is only one shard.
+//! Cluster, the other masters are, or the master itself if it is the only one.
+//!
+//! A report covers each of the client's *shards*: the hash slots that store its locks. A client has
+//! one shard unless its URL sets `shards`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,12 +40,8 @@ impl PartialEq for Master {
 pub(super) struct Report {
     /// The sender's `run_id` or Cluster node ID.
     pub(super) sender: String,
-    pub(super) master: Master,
-    /// The ID that the server at the master's address must have. `None` if the sender accepts any.
-    pub(super) expected_id: Option<String>,
-    /// Whether the sender counts towards `quorum`. In a Cluster, only the masters of other shards
-    /// do, if there are any.
-    pub(super) is_voter: bool,
+    /// `None` for a shard whose slot has no master.
+    pub(super) shards: Vec<Option<ShardReport>>,
     /// The number of voters that must agree to adopt a master.
     pub(super) quorum: usize,
     /// The peers that the sender lists.
@@ -52,13 +51,23 @@ pub(super) struct Report {
     pub(super) down_after: Option<Duration>,
 }
 
+/// One peer's view of one shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct ShardReport {
+    pub(super) master: Master,
+    /// The ID that the server at the master's address must have. `None` if the sender accepts any.
+    pub(super) expected_id: Option<String>,
+    /// Whether the sender counts towards the quorum for this shard.
+    pub(super) is_voter: bool,
+    /// The replicas of a Cluster master, by node ID.
+    pub(super) replicas: BTreeMap<String, Server>,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Topology {
     pub(super) ids: BTreeSet<String>,
     /// The number of masters that serve slots.
-    pub(super) shards: usize,
-    /// The replicas of the lock master, by node ID.
-    pub(super) replicas: BTreeMap<String, Server>,
+    pub(super) masters: usize,
     /// The other address of each node that announces both an IP address and a host name.
     /// `CLUSTER NODES` does not show which of them the Cluster prefers.
     pub(super) fallbacks: BTreeMap<Server, Server>,
@@ -72,6 +81,18 @@ pub(super) fn address_in(fields: &Fields) -> Option<Server> {
 }
 
 impl Report {
+    pub(super) fn of(&self, shard: usize) -> Option<&ShardReport> {
+        self.shards.get(shard)?.as_ref()
+    }
+
+    pub(super) fn master(&self, shard: usize) -> Option<&Master> {
+        Some(&self.of(shard)?.master)
+    }
+
+    pub(super) fn is_voter(&self, shard: usize) -> bool {
+        self.of(shard).is_some_and(|report| report.is_voter)
+    }
+
     /// Parses the reply to `SENTINEL MASTER`.
     ///
     /// During a failover, that reply combines the new epoch with the old address. This function
@@ -98,11 +119,11 @@ impl Report {
         let epoch = fields.get("config-epoch")?.parse().ok()?;
         let down_after_ms = fields.get("down-after-milliseconds").and_then(|ms| ms.parse().ok());
         let others: usize = fields.get("num-other-sentinels")?.parse().ok()?;
+        let master = Master { address, epoch, node_id: None };
+        let shard = ShardReport { master, expected_id, is_voter: true, replicas: BTreeMap::new() };
         Some(Self {
             sender: sender.to_owned(),
-            expected_id,
-            master: Master { address, epoch, node_id: None },
-            is_voter: true,
+            shards: vec![Some(shard)],
             // Dead sentinels stay in the count, because they cannot be distinguished from
             // partitioned ones.
             quorum: quorum(others.saturating_add(1)),
@@ -112,58 +133,57 @@ impl Report {
         })
     }
 
-    /// Parses the reply to `CLUSTER NODES` from the node at `queried`. Returns `None` if `slot` has
-    /// no master.
+    /// Parses the reply to `CLUSTER NODES` from the node at `queried`. `slots` has the slot of each
+    /// shard. Returns `None` if none of them has a master.
     pub(super) fn of_cluster(
         reply: &str,
-        slot: u16,
+        slots: &[u16],
         queried: &Server,
         uses_tls: bool,
     ) -> Option<Self> {
         let nodes: Vec<ClusterNode<'_>> =
             reply.lines().map(ClusterNode::parse).collect::<Option<_>>()?;
-        let masters = nodes.iter().filter(|node| node.serves_slots());
+        let masters: Vec<_> = nodes.iter().filter(|node| node.serves_slots()).collect();
         let sender = nodes.iter().find(|node| node.has_flag("myself"))?;
-        let slot_owner = masters.clone().find(|node| node.serves(slot))?;
 
-        let shards = masters.clone().count();
-        // The slot's owner may only confirm itself as master if there is no other shard.
-        let is_voter = sender.serves_slots() && (sender.id != slot_owner.id || shards == 1);
+        let of_slot = |slot: &u16| {
+            let owner = masters.iter().find(|node| node.serves(*slot))?;
+            // The slot's owner may only confirm itself if there is no other master.
+            let is_voter = sender.serves_slots() && (sender.id != owner.id || masters.len() == 1);
 
-        let mut replicas = BTreeMap::new();
-        for replica in nodes.iter().filter(|node| node.master_id == slot_owner.id) {
-            replicas.insert(replica.id.to_owned(), replica.address(queried, uses_tls)?);
+            let mut replicas = BTreeMap::new();
+            for replica in nodes.iter().filter(|node| node.master_id == owner.id) {
+                replicas.insert(replica.id.to_owned(), replica.address(queried, uses_tls)?);
+            }
+
+            let address = owner.address(queried, uses_tls)?;
+            let master = Master { address, epoch: owner.epoch, node_id: Some(owner.id.to_owned()) };
+            Some(ShardReport { expected_id: master.node_id.clone(), master, is_voter, replicas })
+        };
+        let shards: Vec<_> = slots.iter().map(of_slot).collect();
+        if shards.iter().all(Option::is_none) {
+            return None;
         }
 
-        let fallbacks = fallback_addresses(&nodes, queried, uses_tls);
-
-        // The peers to query are all masters and the owner's replicas.
+        // The peers to query are all masters and the replicas of the slots' owners.
         // Nodes with an unknown address are listed with port 0.
-        let peers = masters
+        let peers = (masters.iter())
             .filter_map(|node| node.address(queried, uses_tls))
-            .chain(replicas.values().cloned())
+            .chain(shards.iter().flatten().flat_map(|shard| shard.replicas.values().cloned()))
             .filter(|peer| peer.port != 0)
             .collect();
 
-        let node_id = Some(slot_owner.id.to_owned());
         Some(Self {
             sender: sender.id.to_owned(),
-            expected_id: node_id.clone(),
-            master: Master {
-                address: slot_owner.address(queried, uses_tls)?,
-                epoch: slot_owner.epoch,
-                node_id,
-            },
-            is_voter,
-            // Half of the shards, rounded up, is a majority of the masters other than the owner.
-            quorum: shards.div_ceil(2),
+            shards,
+            // Half of the masters, rounded up, is a majority of those other than a slot's owner.
+            quorum: masters.len().div_ceil(2),
             peers,
             down_after: None,
             cluster: Some(Topology {
                 ids: nodes.iter().map(|node| node.id.to_owned()).collect(),
-                shards,
-                replicas,
-                fallbacks,
+                masters: masters.len(),
+                fallbacks: fallback_addresses(&nodes, queried, uses_tls),
             }),
         })
     }

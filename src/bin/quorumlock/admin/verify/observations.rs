@@ -38,6 +38,8 @@ impl fmt::Display for Event {
 #[derive(Default)]
 pub(super) struct Observations {
     pub(super) node_count: usize,
+    /// Whether each node has locks of its own, so that no other makes up for its failure.
+    pub(super) is_sharded: bool,
     /// The name of each node, in configuration order.
     pub(super) node_names: Vec<String>,
     pub(super) is_redis: bool,
@@ -176,7 +178,8 @@ impl Observations {
 
         let is_reported = self.events.last().is_some_and(|event| event.at >= since);
         let others_work = self.probes.last_success.saturating_sub(since) > MIN_OUTAGE;
-        if is_reported || !others_work || self.nodes.failing() == self.node_count {
+        let failures_for_outage = if self.is_sharded { 1 } else { self.node_count };
+        if is_reported || !others_work || self.nodes.failing() >= failures_for_outage {
             return None;
         }
 

@@ -29,6 +29,7 @@ impl Observer {
         let seen = Observations {
             node_count: node_names.len(),
             node_names,
+            is_sharded: locker.shards().len() > 1,
             is_redis: fleet.is_redis(),
             ..Observations::default()
         };

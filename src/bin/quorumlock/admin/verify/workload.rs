@@ -77,11 +77,28 @@ impl<'a> Workload<'a> {
     }
 
     async fn run_connected(&self, client: usize, locker: &Locker) -> AcquireError {
+        let shards = locker.shards();
+        let probe_ids = client.saturating_mul(shards.len())..;
+        let probes =
+            shards.iter().zip(probe_ids).map(|(shard, id)| Box::pin(self.probe(id, shard)));
+        let leads = shards.iter().map(|shard| Box::pin(self.lead(shard, Duration::MAX)));
         tokio::select! {
-            error = self.probe(client, locker) => error,
+            (error, ..) = select_all(probes) => error,
             error = self.take_turns(locker) => error,
-            error = self.lead(locker, Duration::MAX) => error,
+            (error, ..) = select_all(leads) => error,
         }
+    }
+
+    /// Returns the first lock name with this suffix that one of the client's nodes stores. That is
+    /// any name, unless the client is the handle of one shard.
+    fn name_on(&self, locker: &Locker, suffix: &str) -> String {
+        let own: Vec<_> = locker.nodes().into_iter().map(|status| status.node).collect();
+        let is_own = |name: &String| {
+            locker.for_lock(name).nodes().iter().any(|status| own.contains(&status.node))
+        };
+        let numbered = (1..u32::MAX).map(|number| format!("{}:{number}:{suffix}", self.prefix));
+        let mut names = [format!("{}:{suffix}", self.prefix)].into_iter().chain(numbered);
+        names.find(is_own).unwrap_or_default()
     }
 
     async fn keep_replacing(&self, fleet: &Fleet, ttl: Duration) -> Infallible {
@@ -112,6 +129,7 @@ impl<'a> Workload<'a> {
                 return Err(error);
             }
             let is_quarantined = locker
+                .for_lock(&name)
                 .nodes()
                 .iter()
                 .all(|node| matches!(node.state, NodeState::Quarantined { .. }));
@@ -155,7 +173,7 @@ impl<'a> Workload<'a> {
 
     /// Measures latency and outages.
     async fn probe(&self, client: usize, locker: &Locker) -> AcquireError {
-        let name = format!("{}:probe-{client}", self.prefix);
+        let name = self.name_on(locker, &format!("probe-{client}"));
         loop {
             let sent = self.observer.now();
             let result = locker.try_acquire_fenced(&name).await;
@@ -202,7 +220,7 @@ impl<'a> Workload<'a> {
     /// Holds a lock for `term`, or until it is lost. The other clients poll, so they find a missing
     /// key before the holder's next renewal does.
     async fn lead(&self, locker: &Locker, term: Duration) -> AcquireError {
-        let name = format!("{}:long-lived", self.prefix);
+        let name = self.name_on(locker, "long-lived");
         loop {
             let result = locker.try_acquire_fenced(&name).await;
             if let Err(error) = self.hold(result, term, self.pace.poll).await {

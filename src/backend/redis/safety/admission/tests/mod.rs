@@ -3,6 +3,7 @@
 mod bootstrap;
 mod deployment;
 mod floor;
+mod layout;
 mod model;
 mod progress;
 mod reset;
@@ -67,6 +68,7 @@ impl Case {
             members: members(&names),
             names,
             keys: FleetKeys::with_prefix("q:"),
+            shard: None,
             max_ttl: None,
             drift: ClockDrift::default(),
             is_new: false,

@@ -37,7 +37,8 @@ fn observed(seen: &Observations, end: Duration) -> Vec<(Fault, Range<Duration>)>
         // The plot has a row for each name.
         let node = seen.node_names.get(fault.node).map_or("", String::as_str);
         let name = format!("{node} {}", fault.state.name());
-        faults.push((of_all_clients(name, effects, vec![fault.node]), fault.period));
+        let nodes = if seen.is_sharded { (0..seen.node_count).collect() } else { vec![fault.node] };
+        faults.push((of_all_clients(name, effects, nodes), fault.period));
     }
 
     for outage in merge(seen.probes.outages(end).collect()) {

@@ -56,7 +56,8 @@ impl Tally {
         let mut is_grant = matches!(event, Event::Granted { .. });
         if let Event::Returned { call: Call::Acquire(Recipe::Probe), since, outcome } = event {
             is_grant = *outcome == Outcome::Ok;
-            let client = usize::try_from(*client).unwrap_or_default();
+            // The plain workload numbers its probes upwards from zero, one for each shard.
+            let client = usize::MAX.saturating_sub(usize::try_from(*client).unwrap_or_default());
             let call = Duration::from_micros(*since)..at;
             seen.probes.record(client, call, error_of(outcome), self.probe_pause);
         }

@@ -1,5 +1,7 @@
 //! The membership and quorum rules, without I/O. Servers are identified by their port.
 
+mod scale;
+
 use fred::types::config::Server;
 
 use super::{
@@ -49,7 +51,7 @@ fn cluster(nodes: &str, port: u16) -> (u16, Report) {
             own.into(),
         )
     });
-    (port, Report::of_cluster(&lines.collect::<String>(), 0, &at(port), false).unwrap())
+    (port, Report::of_cluster(&lines.collect::<String>(), &[0], &at(port), false).unwrap())
 }
 
 /// Runs a round in which only these peers reply, and returns the master's port.
@@ -58,7 +60,7 @@ fn round(peers: &mut Peers, replies: impl IntoIterator<Item = (u16, Report)>) ->
     for (port, report) in replies {
         peers.record(&at(port), round, Ok(report));
     }
-    peers.decide(round).map(|master| master.address.port)
+    peers.decide(round, 0).map(|master| master.address.port)
 }
 
 fn fail(peers: &mut Peers, port: u16) {
@@ -73,14 +75,14 @@ fn sentinels() -> Peers {
 }
 
 fn seeded_with(seeds: Vec<Server>) -> Peers {
-    Peers::new(NodeName::new("node"), seeds)
+    Peers::new(NodeName::new("node"), seeds, 1, 0)
 }
 
 #[test]
 fn quorum_needs_fresh_reports_of_one_epoch_from_distinct_peers() {
     let mut peers = sentinels();
     assert_eq!(round(&mut peers, [(1, sentinel("a", 10, 0))]), None);
-    assert!(peers.explain(2).contains("SENTINEL RESET"));
+    assert!(peers.explain(2, 0).contains("SENTINEL RESET"));
     assert_eq!(round(&mut peers, [(1, sentinel("a", 10, 0)), (2, sentinel("a", 10, 0))]), None);
     assert_eq!(round(&mut peers, [(1, sentinel("a", 10, 0)), (2, sentinel("b", 10, 2))]), None);
     assert_eq!(
@@ -118,8 +120,9 @@ fn unlisted_addresses_are_pruned_but_seeds_stay() {
 fn sentinel_report_during_a_failover_needs_the_current_address() {
     let fields = fields(10, 4, "master,o_down,failover_in_progress");
     assert_eq!(Report::of_sentinel("a", &fields, None), None);
-    let [old, new] =
-        [10, 11].map(|port| Report::of_sentinel("a", &fields, Some(at(port))).unwrap());
+    let [old, new] = [10, 11].map(|port| {
+        Report::of_sentinel("a", &fields, Some(at(port))).unwrap().shards.remove(0).unwrap()
+    });
     assert_eq!((new.master.address, new.master.epoch, new.expected_id), (at(11), 4, None));
     assert_eq!(old.expected_id.as_deref(), Some("m"), "the address may have been reused");
 }
@@ -162,8 +165,8 @@ fn single_shard_follows_its_promoted_replica_and_never_returns() {
 fn cluster_address_is_the_host_name_with_tls_and_the_queried_host_if_unknown() {
     let nodes = THREE_SHARDS.replace("h:1@0 ", ":1@0 myself,");
     let host = |slot: u16, uses_tls: bool| {
-        let report = Report::of_cluster(&nodes, slot, &Server::new("seed", 1), uses_tls);
-        report.map_or(String::new(), |report| report.master.address.host.to_string())
+        let report = Report::of_cluster(&nodes, &[slot], &Server::new("seed", 1), uses_tls);
+        report.map_or(String::new(), |report| report.master(0).unwrap().address.host.to_string())
     };
     assert_eq!(
         [host(0, false), host(10, false), host(10, true), host(21, true)],
@@ -191,15 +194,20 @@ fn moved_single_shard_master_is_reached_where_it_replies() {
     let mut peers = seeded_with(vec![at(9)]);
     let (_, stale) = cluster(ONE_SHARD, 1);
     round(&mut peers, [(9, stale.clone()), cluster(ONE_SHARD, 4)]);
-    let master = peers.with_working_address(stale.master.clone());
-    assert_eq!((&master.address, &master), (&at(9), &stale.master));
+    let master = peers.with_working_address(0, stale.master(0).unwrap().clone());
+    assert_eq!((&master.address, &master), (&at(9), stale.master(0).unwrap()));
 }
 
 #[test]
 fn listed_peer_is_queried_before_a_quorum_needs_it() {
     let mut peers = sentinels();
     let round = peers.begin_round();
-    assert!(peers.dispatch(round, &[], tokio::time::Instant::now()).contains(&(at(3), round)));
+    assert!(peers.dispatch(round, 0, &[], tokio::time::Instant::now()).contains(&(at(3), round)));
+
+    let mut peers = seeded_with(vec![at(1)]);
+    let round = peers.begin_round();
+    peers.record(&at(1), round, Ok(cluster(THREE_SHARDS, 1).1));
+    assert!(peers.dispatch(round, 0, &[], tokio::time::Instant::now()).contains(&(at(3), round)));
 }
 
 #[test]
@@ -208,5 +216,5 @@ fn late_replies_do_not_confirm_a_later_round() {
     let (earlier, later) = (peers.begin_round(), peers.begin_round());
     peers.record(&at(1), earlier, Ok(sentinel("a", 10, 0)));
     peers.record(&at(2), earlier, Ok(sentinel("b", 10, 0)));
-    assert!(peers.decide(earlier).is_some() && peers.decide(later).is_none());
+    assert!(peers.decide(earlier, 0).is_some() && peers.decide(later, 0).is_none());
 }

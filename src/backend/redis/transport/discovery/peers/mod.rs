@@ -1,5 +1,4 @@
-//! Tracks the peers of a deployment: which are members, what they reported, and which to query
-//! next.
+//! Tracks the peers of a deployment: which are members, and what they reported.
 //!
 //! An address may be reused by another deployment, so membership is recorded by ID. Non-members
 //! neither count nor introduce addresses. A peer becomes a member if:
@@ -15,6 +14,8 @@
 //! - A foreign sentinel at a reused address counts towards the majority if it also reports the same
 //!   master address and epoch.
 
+mod selection;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -23,18 +24,12 @@ use std::{
 use fred::types::config::Server;
 use tokio::time::Instant;
 
+pub(super) use self::selection::{REFRESH, Scope};
 use super::{
-    report::{Master, Report},
+    report::{Master, Report, Topology},
     resolve::Evidence,
 };
 use crate::types::NodeName;
-
-/// Peers that are not needed for a quorum are queried at most this often, to keep their state
-/// current.
-pub(super) const REFRESH: Duration = Duration::from_secs(2);
-/// Bounds the connections to an unresponsive peer. The driver runs two confirmations and one
-/// inspection at a time.
-const MAX_IN_FLIGHT: usize = 3;
 
 #[derive(Default)]
 struct Peer {
@@ -46,6 +41,8 @@ struct Peer {
     /// The latest round for which a request was sent.
     sent_round: u64,
     sent_at: Option<Instant>,
+    /// The latest round that needed or refreshed this peer.
+    wanted_round: u64,
     in_flight: usize,
     /// The round of `reply`.
     replied_round: u64,
@@ -58,28 +55,24 @@ impl Peer {
         self.reply.as_ref()?.as_ref().ok()
     }
 
-    fn is_refresh_due(&self, now: Instant) -> bool {
-        self.sent_at.is_none_or(|sent| now.duration_since(sent) >= REFRESH)
-    }
-
     fn is_responsive(&self) -> bool {
         !self.is_slow && !matches!(self.reply, Some(Err(_)))
     }
-}
-
-/// The peers that a round waits for.
-#[derive(Clone, Copy)]
-pub(super) enum Scope {
-    /// Just enough responsive peers to confirm the master.
-    Minimal,
-    All,
 }
 
 pub(super) struct Peers {
     node: NodeName,
     by_address: BTreeMap<Server, Peer>,
     members: BTreeSet<String>,
-    adopted: Option<Master>,
+    /// The master of each shard.
+    adopted: Vec<Option<Master>>,
+    /// A random number that orders the voters, so that clients spread their queries over them.
+    salt: u128,
+    /// When a Cluster's peers were last refreshed.
+    refreshed_at: Option<Instant>,
+    refreshed_round: u64,
+    /// When the refresh last moved on to other peers.
+    rotated_at: Option<Instant>,
     /// The number of the latest round.
     round: u64,
     /// Whether a reply has changed, or a peer has become a member, since the last pruning.
@@ -87,7 +80,7 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    pub(super) fn new(node: NodeName, seeds: Vec<Server>) -> Self {
+    pub(super) fn new(node: NodeName, seeds: Vec<Server>, shards: usize, salt: u128) -> Self {
         let by_address = seeds
             .into_iter()
             .map(|address| (address, Peer { is_seed: true, ..Peer::default() }))
@@ -96,7 +89,11 @@ impl Peers {
             node,
             by_address,
             members: BTreeSet::new(),
-            adopted: None,
+            adopted: vec![None; shards],
+            salt,
+            refreshed_at: None,
+            refreshed_round: 0,
+            rotated_at: None,
             round: 0,
             has_changed_since_pruning: false,
         }
@@ -116,8 +113,24 @@ impl Peers {
         peers.filter_map(|peer| self.member_report(peer))
     }
 
-    pub(super) fn evidence(&self, round: u64) -> Evidence<'_> {
+    fn topologies(&self) -> impl Iterator<Item = &Topology> {
+        self.reports_since(0).filter_map(|report| report.cluster.as_ref())
+    }
+
+    fn adopted(&self, shard: usize) -> Option<&Master> {
+        self.adopted.get(shard)?.as_ref()
+    }
+
+    /// Returns the replicas of the shard's master that are expected to reply.
+    fn responsive_replicas(&self, evidence: &Evidence<'_>) -> BTreeMap<&Server, &Peer> {
+        let addresses = evidence.replicas().map(|(_, address)| address);
+        let peers = addresses.filter_map(|address| self.by_address.get_key_value(address));
+        peers.filter(|(_, peer)| peer.is_responsive()).collect()
+    }
+
+    pub(super) fn evidence(&self, round: u64, shard: usize) -> Evidence<'_> {
         Evidence {
+            shard,
             fresh: self.reports_since(round).collect(),
             latest: self.reports_since(0).collect(),
         }
@@ -126,74 +139,6 @@ impl Peers {
     /// The longest `down-after-milliseconds` that a sentinel has reported.
     pub(super) fn down_after(&self) -> Option<Duration> {
         self.reports_since(0).filter_map(|report| report.down_after).max()
-    }
-
-    /// The peers in `scope` that have not replied in this round.
-    pub(super) fn pending(&self, round: u64, scope: Scope) -> Vec<Server> {
-        let peers = match scope {
-            Scope::Minimal => self.minimal(),
-            Scope::All => self.by_address.iter().collect(),
-        };
-        let pending = peers.into_iter().filter(|(_, peer)| peer.replied_round < round);
-        pending.map(|(address, _)| address.clone()).collect()
-    }
-
-    /// Chooses a quorum of responsive voters, and adds the replicas if those cannot decide alone.
-    fn minimal(&self) -> Vec<(&Server, &Peer)> {
-        let evidence = self.evidence(self.round);
-
-        // Several addresses can lead to one peer, so the key is its ID.
-        let mut voters = BTreeMap::new();
-        for (address, peer) in &self.by_address {
-            let Some(report) = self.member_report(peer) else { continue };
-            if report.is_voter && peer.is_responsive() {
-                voters.insert(&report.sender, (address, peer));
-            }
-        }
-
-        let mut chosen: Vec<_> = voters.into_values().take(evidence.quorum()).collect();
-        if chosen.len() < evidence.quorum() || evidence.shards() == 1 {
-            chosen.extend(self.responsive_replicas());
-        }
-        chosen
-    }
-
-    fn responsive_replicas(&self) -> impl Iterator<Item = (&Server, &Peer)> {
-        let topologies = self.reports_since(0).filter_map(|report| report.cluster.as_ref());
-        let replicas = topologies.flat_map(|topology| topology.replicas.values());
-        let peers = replicas.filter_map(|address| self.by_address.get_key_value(address));
-        peers.filter(|(_, peer)| peer.is_responsive())
-    }
-
-    /// Returns the requests to send now, and marks them as sent. Each reply counts for all rounds
-    /// begun so far.
-    pub(super) fn dispatch(
-        &mut self,
-        round: u64,
-        pending: &[Server],
-        now: Instant,
-    ) -> Vec<(Server, u64)> {
-        let mut requests = Vec::new();
-        for (address, peer) in &mut self.by_address {
-            if peer.sent_round >= round || peer.in_flight >= MAX_IN_FLIGHT {
-                continue;
-            }
-            if peer.is_refresh_due(now) || pending.contains(address) {
-                peer.sent_round = self.round;
-                peer.sent_at = Some(now);
-                peer.in_flight = peer.in_flight.saturating_add(1);
-                requests.push((address.clone(), self.round));
-            }
-        }
-        requests
-    }
-
-    /// Leaves the peers that have not replied in time out of later minimal rounds, until they
-    /// reply.
-    pub(super) fn mark_slow(&mut self, round: u64) {
-        for peer in self.by_address.values_mut() {
-            peer.is_slow |= peer.in_flight > 0 && peer.replied_round < round;
-        }
     }
 
     /// Stores a peer's reply to the query numbered `round`, and adds the members and addresses that it
@@ -254,9 +199,10 @@ impl Peers {
         let report = peer.report().filter(|report| !self.members.contains(&report.sender))?;
         let mut ours = self
             .reports_since(peer.replied_round)
-            .map(|member| &member.master)
-            .chain(&self.adopted);
-        let is_our_sentinel = report.cluster.is_none() && ours.any(|ours| *ours == report.master);
+            .filter_map(|member| member.master(0))
+            .chain(self.adopted(0));
+        let is_our_sentinel =
+            report.cluster.is_none() && ours.any(|ours| Some(ours) == report.master(0));
         (peer.is_seed || is_our_sentinel).then_some(&report.sender)
     }
 
@@ -265,21 +211,21 @@ impl Peers {
     }
 
     fn listed_fallbacks(&self) -> BTreeMap<Server, Server> {
-        self.evidence(0).topologies().flat_map(|topology| topology.fallbacks.clone()).collect()
+        self.topologies().flat_map(|topology| topology.fallbacks.clone()).collect()
     }
 
     fn listed_ids(&self) -> BTreeSet<String> {
-        self.evidence(0).topologies().flat_map(|topology| &topology.ids).cloned().collect()
+        self.topologies().flat_map(|topology| &topology.ids).cloned().collect()
     }
 
     /// Returns the master once this round has adopted or confirmed it.
-    pub(super) fn decide(&mut self, round: u64) -> Option<Master> {
-        let evidence = self.evidence(round);
-        let adopted = self.adopted.as_ref();
+    pub(super) fn decide(&mut self, round: u64, shard: usize) -> Option<Master> {
+        let evidence = self.evidence(round, shard);
+        let adopted = self.adopted(shard);
 
-        // With one shard, only the replicas can reveal a failover.
-        if evidence.shards() == 1
-            && self.responsive_replicas().any(|(_, peer)| peer.replied_round < round)
+        // With one master, only the replicas can reveal a failover.
+        if evidence.masters() == 1
+            && self.responsive_replicas(&evidence).values().any(|peer| peer.replied_round < round)
         {
             return None;
         }
@@ -288,7 +234,7 @@ impl Peers {
             .find(|master| evidence.adopts(master, adopted))
             .or_else(|| adopted.filter(|master| evidence.confirms(master)))?
             .clone();
-        self.adopt(master.clone());
+        self.adopt(shard, master.clone());
 
         // Prune only when there is a quorum, because the client needs the known addresses to
         // reconnect after an outage.
@@ -298,11 +244,22 @@ impl Peers {
         Some(master)
     }
 
-    /// Sets the address of a single shard's master to one at which it replies. After a move, it
+    /// Whether other masters have confirmed this adopted one since `round` began. Unlike
+    /// [`decide`](Self::decide), this adopts nothing, so the round may be another shard's.
+    pub(super) fn has_confirmed(&self, round: u64, shard: usize, master: &Master) -> bool {
+        let evidence = self.evidence(round, shard);
+        if evidence.masters() < 2 || self.adopted(shard) != Some(master) {
+            return false;
+        }
+        evidence.adopts(master, None) || evidence.confirms(master)
+    }
+
+    /// Sets the address of a Cluster's only master to one at which it replies. After a move, it
     /// announces its old IP.
-    pub(super) fn with_working_address(&self, master: Master) -> Master {
-        let is_master =
-            |report: &Report| report.is_voter && master.node_id.as_ref() == Some(&report.sender);
+    pub(super) fn with_working_address(&self, shard: usize, master: Master) -> Master {
+        let is_master = |report: &Report| {
+            report.is_voter(shard) && master.node_id.as_ref() == Some(&report.sender)
+        };
         let working = self.by_address.iter()
             .filter(|(_, peer)| peer.is_responsive() && peer.report().is_some_and(is_master))
             // Prefer the announced address, and then any but a seed, which may be a load balancer.
@@ -321,8 +278,9 @@ impl Peers {
         [address].into_iter().chain(fallback).cloned().collect()
     }
 
-    pub(super) fn adopt(&mut self, master: Master) {
-        if let Some(previous) = self.adopted.as_ref().filter(|previous| **previous != master) {
+    pub(super) fn adopt(&mut self, shard: usize, master: Master) {
+        let Some(adopted) = self.adopted.get_mut(shard) else { return };
+        if let Some(previous) = adopted.as_ref().filter(|previous| **previous != master) {
             tracing::debug!(
                 node = %self.node,
                 master = %master.address,
@@ -332,7 +290,7 @@ impl Peers {
                 "discovered a new master or failover epoch"
             );
         }
-        self.adopted = Some(master);
+        *adopted = Some(master);
     }
 
     /// Drops the addresses and IDs that no member lists or uses.
@@ -351,25 +309,26 @@ impl Peers {
         self.members.retain(|id| ids.contains(id));
     }
 
+    #[cfg(test)]
     pub(super) fn contains(&self, address: &Server) -> bool {
         self.by_address.contains_key(address)
     }
 
     /// Explains why this round found no master.
-    pub(super) fn explain(&self, round: u64) -> String {
+    pub(super) fn explain(&self, round: u64, shard: usize) -> String {
         let replies: Vec<String> = self
             .by_address
             .iter()
-            .map(|(address, peer)| self.describe_reply(address, peer, round))
+            .map(|(address, peer)| self.describe_reply(address, peer, round, shard))
             .collect();
         let replies = replies.join("; ");
 
-        let evidence = self.evidence(round);
+        let evidence = self.evidence(round, shard);
         let senders: BTreeSet<&String> =
             evidence.fresh.iter().map(|report| &report.sender).collect();
         let quorum = evidence.quorum();
-        // Only Cluster nodes report shards.
-        let is_sentinel = evidence.shards() == 0;
+        // Only Cluster nodes count masters.
+        let is_sentinel = evidence.masters() == 0;
         let too_few_replied = !senders.is_empty() && senders.len() < quorum;
         let advice = if is_sentinel && too_few_replied {
             "; if the unreachable sentinels are permanently gone, run SENTINEL RESET on each remaining one in turn \
@@ -382,15 +341,18 @@ impl Peers {
     }
 
     /// Describes a peer's latest error, or otherwise its reply in `round`, for an error message.
-    fn describe_reply(&self, address: &Server, peer: &Peer, round: u64) -> String {
+    fn describe_reply(&self, address: &Server, peer: &Peer, round: u64, shard: usize) -> String {
         if let Some(Err(error)) = &peer.reply {
             return format!("{address}: {error}");
         }
         if peer.replied_round < round {
             return format!("{address}: no reply");
         }
-        let Some(Report { master, .. }) = self.member_report(peer) else {
+        let Some(report) = self.member_report(peer) else {
             return format!("{address} is not a known member of this deployment");
+        };
+        let Some(master) = report.master(shard) else {
+            return format!("{address} lists no master for the locks' slot");
         };
         format!("{address} reports {} in epoch {}", master.address, master.epoch)
     }

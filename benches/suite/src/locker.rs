@@ -109,8 +109,6 @@ impl fmt::Display for Kind {
 pub enum AnyLocker {
     Ours(Locker),
     Acquire(Locker),
-    /// One client per hash tag of a Cluster.
-    Sharded(Arc<[Locker]>),
     Sql(Arc<Baseline>),
     /// Only runs uncontended pairs.
     Table(Arc<tokio::sync::Mutex<LeaseTable>>),
@@ -186,7 +184,6 @@ impl AnyLocker {
     pub async fn pair(&self, name: &str) -> Result<(), Failure> {
         match self {
             Self::Ours(locker) => Ok(run(locker, name).await?),
-            Self::Sharded(lockers) => Ok(run(shard(lockers, name), name).await?),
             Self::Sql(baseline) => baseline.pair(name).await,
             Self::Table(table) => table.lock().await.pair(name, TTL).await,
             Self::Floor(floor) => floor.pair(name).await,
@@ -199,9 +196,6 @@ impl AnyLocker {
         match self {
             Self::Ours(locker) | Self::Acquire(locker) => {
                 Ok(Held::Ours(locker.acquire(resource).await?))
-            }
-            Self::Sharded(lockers) => {
-                Ok(Held::Ours(shard(lockers, resource).acquire(resource).await?))
             }
             Self::Rslock(manager) => {
                 Ok(Held::Rslock(manager.acquire_no_guard(resource.as_bytes(), TTL).await?.into()))
@@ -230,11 +224,6 @@ impl AnyLocker {
         match self {
             Self::Ours(locker) | Self::Acquire(locker) => {
                 locker.shutdown().await;
-            }
-            Self::Sharded(lockers) => {
-                for locker in lockers.iter() {
-                    locker.shutdown().await;
-                }
             }
             _ => {}
         }
@@ -268,11 +257,6 @@ impl Held {
 /// Calls `run` with an empty closure.
 pub async fn run(locker: &Locker, name: &str) -> Result<(), RunError> {
     locker.run(name, async |_| Ok(())).await
-}
-
-/// Selects a client as in the sharding recipe of `LockerBuilder::key_prefix`.
-fn shard<'a>(lockers: &'a [Locker], name: &str) -> &'a Locker {
-    &lockers[usize::from(fred::util::redis_keyslot(name.as_bytes())) % lockers.len()]
 }
 
 /// Configures this library to skip the startup quarantine of empty Redis servers.

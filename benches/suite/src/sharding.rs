@@ -1,61 +1,118 @@
-//! Measures how server CPU divides among the shards of a Cluster, with one hash tag and with three.
+//! Measures the cost of a lock on Clusters of several sizes, with and without `shards`.
 
-use quorumlock::Locker;
+use std::{slice, time::Duration};
 
 use crate::{
     cpu,
     dataset::{Dataset, Metric, OURS},
-    locker::AnyLocker,
-    measure::{PAIRS, micros, pairs},
+    deployments::PLAIN,
+    locker::{self, AnyLocker, TTL},
+    measure::{PAIRS, SERVER_CPU, micros, pairs},
     plan::{Plan, in_turn, runtime},
-    support::deployment::{Cluster, Deployment},
-    uncontended::count,
+    support::{
+        Server,
+        deployment::{Cluster, Deployment},
+    },
 };
 
 pub const NAME: &str = "sharding";
-pub const SHARES: [Metric; 3] =
-    [Metric::new("shard 1", "%"), Metric::new("shard 2", "%"), Metric::new("shard 3", "%")];
-pub const BUSIEST: Metric = Metric::new("CPU per pair on the busiest shard", "µs");
+pub const MASTERS: [usize; 3] = [3, 9, 30];
+pub const SHARDS: usize = 9;
+pub const UNSHARDED: &str = "without shards";
+pub const ONE_SHARD: &str = "one shard";
 
-/// Each of these is in a different third of the slots.
-const PREFIXES: [&str; 3] = ["{locks-0}:", "{locks-1}:", "{locks-2}:"];
-const TASKS: usize = 640;
+pub const COMMANDS: Metric = Metric::new("commands per pair", "");
+pub const BUSIEST: Metric = Metric::new("CPU per pair on the busiest server", "µs");
+pub const CONNECTIONS: Metric = Metric::new("connections", "");
+
+/// The commands that a client sends, as opposed to those that its scripts run.
+const SENT: [&str; 4] = ["evalsha", "eval", "cluster", "cluster|nodes"];
+/// The default. The shorter timeout of the tests would multiply the gossip.
+const NODE_TIMEOUT_MS: &str = "15000";
+
+/// With the measurement, this outlasts the 2 s after which a new client closes its unused connections.
+const WARM_UP: Duration = Duration::from_millis(1_300);
+
+pub fn setting(masters: usize) -> String {
+    format!("{masters} masters")
+}
 
 pub fn run(plan: Plan, data: &mut Dataset) {
-    // One Cluster per setting, so that neither pays for expiring the other's keys.
-    let clusters = [1, PREFIXES.len()]
-        .map(|tags| (tags, Cluster::form(SHARES.map(|_| Cluster::node(&[])).into(), SHARES.len())));
-    runtime().block_on(async {
-        let mut subjects = Vec::new();
-        for (tags, cluster) in &clusters {
-            let mut lockers = Vec::new();
-            for prefix in &PREFIXES[..*tags] {
-                let builder = Locker::builder().urls(&cluster.url()).key_prefix(*prefix);
-                lockers.push(builder.new_fleet().connect().await.expect("a client"));
-            }
-            subjects.push((
-                count(*tags, "hash tag"),
-                cluster,
-                [AnyLocker::Sharded(lockers.into())],
-            ));
+    for masters in plan.settings(&MASTERS).iter().copied() {
+        let cluster =
+            Cluster::form((0..2 * masters).map(|_| Cluster::node(&[])).collect(), masters);
+        for server in cluster.servers() {
+            server.ok(&["CONFIG", "SET", "cluster-node-timeout", NODE_TIMEOUT_MS]);
         }
+        // The baseline has a replica too, since it competes for CPU.
+        let standalone = [Server::start(), Server::start()];
+        standalone[1].command(&["REPLICAOF", "127.0.0.1", &standalone[0].port().to_string()]);
+
+        let url = cluster.url();
+        let subjects = [
+            Subject {
+                name: OURS,
+                url: format!("{url}&shards={SHARDS}"),
+                servers: cluster.servers(),
+            },
+            Subject { name: ONE_SHARD, url: format!("{url}&shards=1"), servers: cluster.servers() },
+            Subject { name: UNSHARDED, url, servers: cluster.servers() },
+            Subject { name: PLAIN, url: standalone[0].url(), servers: &standalone },
+        ];
         for round in 0..plan.pick(5, 1) {
-            for (setting, cluster, locker) in in_turn(&[&subjects[0], &subjects[1]], round) {
-                let cpu = |shard: usize| micros(cpu::of(&[cluster.servers()[shard].pid()]));
-                pairs(locker, TASKS, plan.ms(150, 50)).await;
-                let before = [0, 1, 2].map(cpu);
-                let seen = pairs(locker, TASKS, plan.ms(600, 300)).await;
-                let used = [0, 1, 2].map(|shard| cpu(shard) - before[shard]);
-                let mut add = |metric, sample| data.add(NAME, setting, metric, OURS, sample);
-                for (metric, time) in SHARES.into_iter().zip(used) {
-                    add(metric, 100.0 * time / used.iter().sum::<f64>());
+            for subject in in_turn(&subjects.each_ref(), round) {
+                for (metric, sample) in runtime().block_on(subject.measure(plan)) {
+                    data.add(NAME, &setting(masters), metric, subject.name, sample);
                 }
-                add(BUSIEST, used.into_iter().fold(0.0, f64::max) / seen.succeeded());
-                add(PAIRS, seen.rate());
             }
         }
-        for (_, _, [locker]) in subjects {
-            locker.shutdown().await;
-        }
-    });
+    }
+}
+
+struct Subject<'a> {
+    name: &'static str,
+    url: String,
+    servers: &'a [Server],
+}
+
+impl Subject<'_> {
+    /// Runs one task on a new client, which is the servers' only one.
+    async fn measure(&self, plan: Plan) -> [(Metric, f64); 5] {
+        let idle_connections = self.connections();
+        let builder = locker::builder(slice::from_ref(&self.url), TTL).key_prefix(self.name);
+        let lockers = [AnyLocker::Ours(builder.connect().await.expect("a client"))];
+        pairs(&lockers, 1, WARM_UP).await;
+
+        let commands_before = self.commands();
+        let cpu_before = self.cpu();
+        let seen = pairs(&lockers, 1, plan.ms(1_200, 1_000)).await;
+        let used: Vec<_> =
+            self.cpu().into_iter().zip(cpu_before).map(|(after, before)| after - before).collect();
+        let commands = self.commands() - commands_before;
+        let connections = self.connections() - idle_connections;
+
+        let [locker] = lockers;
+        locker.shutdown().await;
+        [
+            (COMMANDS, commands / seen.succeeded()),
+            (SERVER_CPU, used.iter().sum::<f64>() / seen.succeeded()),
+            (BUSIEST, used.into_iter().fold(0.0, f64::max) / seen.succeeded()),
+            (PAIRS, seen.rate()),
+            (CONNECTIONS, connections),
+        ]
+    }
+
+    fn cpu(&self) -> Vec<f64> {
+        self.servers.iter().map(|server| micros(cpu::of(&[server.pid()]))).collect()
+    }
+
+    fn commands(&self) -> f64 {
+        let calls =
+            self.servers.iter().flat_map(|server| SENT.map(|command| server.calls(command)));
+        calls.sum::<u64>() as f64
+    }
+
+    fn connections(&self) -> f64 {
+        self.servers.iter().map(Server::clients).sum::<usize>() as f64
+    }
 }

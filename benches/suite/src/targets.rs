@@ -7,10 +7,10 @@ use crate::{
     concurrent_sql::UPDATE,
     counts::{self, INSTRUCTIONS},
     dataset::{Dataset, Metric, OURS, with_unit},
-    held_locks, latency,
+    deployments, held_locks, latency,
     locker::Kind,
     measure::{PAIRS, SERVER_CPU},
-    overload, postgres, renewals, shared, stores,
+    overload, postgres, renewals, sharding, shared, stores,
     uncontended::{self, LOADS, setting},
     zones,
 };
@@ -70,6 +70,15 @@ fn relative(data: &Dataset) -> Vec<String> {
     for subject in [OURS, postgres::LISTENING] {
         add(postgres::NAME, postgres::CONTENDED, postgres::HANDOFFS, subject, UPDATE, AtLeast(1.5));
     }
+    let [small, medium, large] = &sharding::MASTERS.map(sharding::setting);
+    add(sharding::NAME, small, PAIRS, OURS, deployments::PLAIN, AtLeast(0.7));
+    add(sharding::NAME, medium, sharding::BUSIEST, OURS, sharding::ONE_SHARD, AtMost(0.33));
+    add(sharding::NAME, large, SERVER_CPU, OURS, sharding::UNSHARDED, AtMost(0.1));
+    let commands = |row: &str| data.median(sharding::NAME, row, sharding::COMMANDS, OURS);
+    if let Some((on_large, on_small)) = commands(large).zip(commands(small)) {
+        let target = format!("sharding, commands per pair, {large} / {small}");
+        lines.push(AtMost(1.5).verdict(&target, on_large / on_small, ""));
+    }
     for nodes in overload::NODES {
         let memory = |tasks: usize| {
             data.median(overload::NAME, &setting(nodes, tasks), overload::MEMORY, OURS)
@@ -109,6 +118,10 @@ fn absolute(data: &Dataset) -> Vec<String> {
     for row in overload::NODES.map(|nodes| setting(nodes, overload::MAX_TASKS)) {
         add(overload::NAME, &row, overload::OF_PEAK, AtLeast(80.0));
         add(overload::NAME, &row, renewals::LOST, AtMost(0.0));
+    }
+    for masters in sharding::MASTERS {
+        let max = (masters.div_ceil(2) + sharding::SHARDS + 6) as f64;
+        add(sharding::NAME, &sharding::setting(masters), sharding::CONNECTIONS, AtMost(max));
     }
     let held = renewals::setting(100_000, Duration::from_secs(30));
     add(renewals::NAME, &held, renewals::CLIENT, AtMost(10.0));

@@ -249,17 +249,19 @@ const TABLES: &[Table] = &[
         scenario: sharding::NAME,
         title: "Cluster sharding",
         about: &[
-            "each shard's share of the server CPU time, with 640 tasks and one client per hash tag, \
-             as in the [sharding recipe](backends/redis.md#cluster). The three masters have no \
-             replicas and share their cores with the clients, so the busiest shard's CPU time is a \
-             better guide to capacity than the rate.",
+            "`run` in one task, with [`shards=9`](backends/redis.md#sharding) and with a plain \
+             Cluster URL. Each master has a replica. Commands and CPU time are those of all \
+             servers, including their gossip. The servers share their cores with the client, so the \
+             busiest one's CPU time is a better guide to capacity than the rate.",
         ],
         columns: &[
-            Ours(sharding::SHARES[0]),
-            Ours(sharding::SHARES[1]),
-            Ours(sharding::SHARES[2]),
-            Ours(sharding::BUSIEST),
-            Ours(PAIRS),
+            Ours(sharding::COMMANDS),
+            Named("commands with a plain URL", sharding::COMMANDS, sharding::UNSHARDED),
+            Ratio("server CPU × plain URL", SERVER_CPU, OURS, sharding::UNSHARDED),
+            Named("busiest server with `shards=1`", sharding::BUSIEST, sharding::ONE_SHARD),
+            Ratio("busiest server × `shards=1`", sharding::BUSIEST, OURS, sharding::ONE_SHARD),
+            Ratio("rate × standalone", PAIRS, OURS, deployments::PLAIN),
+            Ours(sharding::CONNECTIONS),
         ],
     },
     Table {

@@ -232,6 +232,9 @@ pub(crate) trait Locks: Send + Sync {
     /// The owner IDs of this client's [failed attempts](super::abandoned) that may still hold the lock.
     fn abandoned_owners(&self, name: &str) -> Vec<OwnerId>;
 
+    /// Returns when the [`owner`](PolledLock::owner) of a lock requested it, in Unix milliseconds.
+    fn requested_at(&self, owner: &str) -> Option<u64>;
+
     /// Reads the owner of the lock's key on each node that has one and replies, if votes can be split.
     fn stored_owners<'a>(&'a self, _name: &'a str) -> BoxFuture<'a, Vec<String>> {
         Box::pin(async { Vec::new() })
@@ -336,6 +339,10 @@ pub(crate) trait Administration: Send + Sync {
     /// Deletes the lock where it still belongs to this acquisition.
     fn force_release<'a>(&'a self, name: &'a str, holder: &'a Holder)
     -> BoxFuture<'a, NodeReports>;
+
+    /// Gives the lock to [`Holder::revoked_owner`] where it still belongs to this acquisition. The
+    /// lock must stay blocked for as long as the holder may rely on it.
+    fn revoke<'a>(&'a self, name: &'a str, holder: &'a Holder) -> BoxFuture<'a, NodeReports>;
 
     /// Checks each node, in the order of [`nodes`](Self::nodes). Must work without a quorum.
     fn diagnose(&self) -> BoxFuture<'_, Vec<Diagnosis>>;

@@ -69,8 +69,8 @@ impl fmt::Display for Cause<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Gone => f.write_str(
-                "the servers no longer have the lock; unless an operator freed it, check them for \
-                 restarts and evictions with `quorumlock doctor`",
+                "the servers no longer have the lock; unless an operator freed or revoked it, check \
+                 them for restarts and evictions with `quorumlock doctor`",
             ),
             Self::ShutDown => f.write_str("the client was shut down"),
             Self::MaxHold => {

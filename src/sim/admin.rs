@@ -18,7 +18,7 @@ use crate::{
                 admin::{Admin, Page, SCAN_START, StoredLock},
                 mirror::{mirror_cursor, next_cursor},
             },
-            transport::admin::{READ_LOCKS, WAKE, parse_lock},
+            transport::admin::{READ_LOCKS, REVOKE, WAKE, parse_lock},
         },
     },
     types::{Diagnosis, Key, NodeFailure},
@@ -150,6 +150,23 @@ impl Admin for SimNode {
             }
             is_deleted
         })))
+    }
+
+    fn revoke<'a>(
+        &'a self,
+        key: &'a Key,
+        expected: &'a str,
+        revoked: &'a str,
+    ) -> Pending<'a, bool, NodeFailure> {
+        let keys: Vec<_> = [key].into_iter().chain(self.mirroring.key()).map(Key::as_str).collect();
+        let revoke = |server: &mut Context<'_>| {
+            if self.mirroring.is_denied() {
+                return Err("NOPERM the revoked lock could be evicted".to_owned());
+            }
+            eval(server, REVOKE, &keys, &[expected, revoked]).map(|reply| reply == "1")
+        };
+        let rejected = |message| NodeFailure::Rejected { message };
+        Box::pin(ready(self.on_server(revoke).and_then(|reply| reply.map_err(rejected))))
     }
 
     fn diagnose<'a>(&'a self, _: &'a FleetKeys) -> BoxFuture<'a, Diagnosis> {

@@ -2,10 +2,13 @@
 
 use std::{fmt, time::Duration};
 
-use super::{owner_id::OwnerId, skew::is_plausible};
+use super::{owner_id::OwnerId, skew::is_plausible, ticket::fingerprint};
 
 /// How often a watcher reads a lock.
 pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The identity of a revoked lock. No client has it, because it contains a space.
+pub(crate) const REVOKED: &str = "revoked lock";
 
 /// The holder of a lock, as returned by [`Locker::holder`](crate::Locker::holder).
 #[derive(Clone, PartialEq, Eq)]
@@ -23,6 +26,25 @@ impl Holder {
     #[must_use]
     pub fn is_detached(&self) -> bool {
         self.identity == super::ticket::DETACHED
+    }
+
+    /// Returns whether the lock was [revoked](crate::Locker::revoke), and is blocked until it expires.
+    /// Its identity is then `revoked lock`.
+    #[must_use]
+    pub fn is_revoked(&self) -> bool {
+        self.identity == REVOKED
+    }
+
+    /// Returns whether both values describe the same acquisition, which a renewal does not change.
+    #[must_use]
+    pub fn is_same_acquisition(&self, other: &Self) -> bool {
+        self.owner == other.owner
+    }
+
+    /// The owner ID that a revocation stores. It is the same on every node and in a repeated call,
+    /// and its first half is zero, unlike that of any acquisition or ticket.
+    pub(crate) fn revoked_owner(&self) -> OwnerId {
+        OwnerId::of_bits(fingerprint(&[&self.owner]).into())
     }
 
     /// Returns the holder's [`identity`](crate::LockerBuilder::identity). It is empty for protocol v1 clients, and

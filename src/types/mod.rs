@@ -33,7 +33,7 @@ pub(crate) use self::{
     diagnosis::Diagnosis,
     error::{AcquireError, ConnectError, ExtendError, FailedAttempt, ReleaseError},
     fencing_token::FencingToken,
-    holder::Holder,
+    holder::{Holder, REVOKED},
     layout_error::LayoutError,
     majority::{blocking, quorum},
     node::{Answer, NodeFailure, NodeName, Outcome},

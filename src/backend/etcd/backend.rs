@@ -7,7 +7,7 @@ use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use super::{
     endpoint::Endpoint,
     held::HeldLock,
-    keys::Keys,
+    keys::{Keys, owner_in_key},
     queue::{Brief, Claim},
     rounding,
     session::Session,
@@ -135,6 +135,10 @@ impl Locks for EtcdBackend {
         false
     }
 
+    fn requested_at(&self, owner: &str) -> Option<u64> {
+        owner_in_key(owner)?.date()
+    }
+
     fn abandoned_owners(&self, name: &str) -> Vec<OwnerId> {
         self.0.abandoned.owners(&self.0.keys.queue(name))
     }
@@ -230,6 +234,10 @@ impl Administration for EtcdBackend {
         holder: &'a Holder,
     ) -> BoxFuture<'a, NodeReports> {
         Box::pin(self.0.force_release(name, holder).unwrap_or_else(identity))
+    }
+
+    fn revoke<'a>(&'a self, name: &'a str, holder: &'a Holder) -> BoxFuture<'a, NodeReports> {
+        Box::pin(self.0.revoke(name, holder).unwrap_or_else(identity))
     }
 
     fn diagnose(&self) -> BoxFuture<'_, Vec<Diagnosis>> {

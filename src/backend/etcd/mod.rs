@@ -23,5 +23,6 @@ mod records;
 mod tickets;
 mod held;
 mod admin;
+mod revocation;
 mod poll;
 pub(crate) mod backend;

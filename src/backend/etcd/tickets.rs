@@ -58,7 +58,7 @@ fn replace(queue: &str, key: &str, value: &str, lease: i64) -> Vec<TxnOp> {
 }
 
 /// Replaces the queue if all `conditions` hold. Otherwise, reads its first key.
-fn swap(queue: &str, conditions: &[Compare], key: &str, value: &str, lease: i64) -> Txn {
+pub(super) fn swap(queue: &str, conditions: &[Compare], key: &str, value: &str, lease: i64) -> Txn {
     let first = sorted_range(queue, GetOptions::new().with_limit(1), SortOrder::Ascend);
     Txn::new().when(conditions).and_then(replace(queue, key, value, lease)).or_else([first])
 }

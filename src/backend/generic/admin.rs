@@ -11,7 +11,7 @@ use futures::{StreamExt, TryStreamExt, future::join_all, stream};
 use super::{
     calls::{Class, SCAN_TIMEOUT, TRIES, too_many_conflicts},
     claim::vacate,
-    holder::{describe, owner_of},
+    holder::{self, describe, owner_of},
     monitor::{unix_ms, write_scratch},
     queue::Queue,
     session::Session,
@@ -19,9 +19,9 @@ use super::{
 use crate::{
     backend::{
         interface::{Occupancy, RecordKind},
-        store::{Health, StoreError, Stored},
+        store::{Entry, Health, StoreError, Stored},
     },
-    types::{Answer, Diagnosis, Holder, NodeFailure, Outcome, holder::age_of},
+    types::{Answer, Diagnosis, Holder, NodeFailure, Outcome, REVOKED, holder::age_of, millis},
 };
 
 /// A semaphore with more slots is read with one listing.
@@ -115,6 +115,32 @@ impl Session {
             Some((key.strip_prefix(&directory)?.to_owned(), stored))
         };
         Ok(entries.into_iter().filter_map(by_name).collect())
+    }
+
+    /// Rewrites the lock with another holder, for at least the time that it has left.
+    pub(super) async fn revoke(&self, name: &str, holder: &Holder) -> Outcome {
+        let key = self.keys.of(RecordKind::Lock, name);
+        let expected = holder.owner.clone();
+        let revoked = holder::format(REVOKED, holder.revoked_owner(), 0);
+        self.run(Class::Holder, |store| async move {
+            for _ in 0..TRIES {
+                let Some(lock) = store.get(&key).await? else { return Ok(Answer::Missing) };
+                match describe(&lock) {
+                    Some(current) if current.owner == expected => {}
+                    Some(current) if current.owner == revoked => return Ok(Answer::Done),
+                    Some(_) | None => return Ok(Answer::Missing),
+                }
+
+                // A TTL above the holder's would lengthen later quarantines.
+                let rounded_up = Duration::from_millis(millis(lock.remaining()).saturating_add(1));
+                let entry = Entry::new(Some(revoked.clone()), rounded_up.min(lock.entry.ttl), "");
+                if store.put(&key, Some(lock.version), &entry).await?.is_some() {
+                    return Ok(Answer::Done);
+                }
+            }
+            Err(too_many_conflicts())
+        })
+        .await
     }
 
     pub(super) async fn force_release(&self, name: &str, holder: &Holder) -> Outcome {

@@ -88,6 +88,10 @@ impl Locks for GenericBackend {
         false
     }
 
+    fn requested_at(&self, owner: &str) -> Option<u64> {
+        holder::parse(owner)?.1.date()
+    }
+
     fn abandoned_owners(&self, name: &str) -> Vec<OwnerId> {
         self.0.claims.abandoned.owners(&self.0.keys.of(RecordKind::Lock, name))
     }
@@ -197,6 +201,10 @@ impl Administration for GenericBackend {
         holder: &'a Holder,
     ) -> BoxFuture<'a, NodeReports> {
         Box::pin(self.0.force_release(name, holder).map(|outcome| self.0.calls.report(outcome)))
+    }
+
+    fn revoke<'a>(&'a self, name: &'a str, holder: &'a Holder) -> BoxFuture<'a, NodeReports> {
+        Box::pin(self.0.revoke(name, holder).map(|outcome| self.0.calls.report(outcome)))
     }
 
     fn diagnose(&self) -> BoxFuture<'_, Vec<Diagnosis>> {

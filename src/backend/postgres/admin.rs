@@ -20,8 +20,8 @@ use super::{
 use crate::{
     backend::interface::RecordKind,
     types::{
-        Answer, Diagnosis, Holder, NodeFailure, Outcome, OwnerId, Record, holder::age_of, millis,
-        record::superseded,
+        Answer, Diagnosis, Holder, NodeFailure, Outcome, OwnerId, REVOKED, Record, holder::age_of,
+        millis, record::superseded,
     },
 };
 
@@ -152,6 +152,21 @@ impl Session {
         let rows = self.rows(Call::for_lock(&lock, sql)).await?;
         let was_held = rows.iter().any(|row| text(row, 0).starts_with("released"));
         Ok(if was_held { Answer::Done } else { Answer::Missing })
+    }
+
+    /// Changes only the owner. Like every other write, it takes the name's mutex before the row.
+    pub(super) async fn revoke(&self, name: &str, holder: &Holder) -> Outcome {
+        let Some(owner) = OwnerId::parse(&holder.owner) else { return Ok(Answer::Missing) };
+        let revoked = holder.revoked_owner();
+        let lock = self.key(RecordKind::Lock, name);
+        let sql = format!(
+            "UPDATE quorumlock.locks SET owner = '{revoked}', identity = '{REVOKED}'
+            FROM pg_advisory_xact_lock(quorumlock.mutex({lock}))
+            WHERE name = {lock} AND owner IN ('{owner}', '{revoked}') AND expires_at > clock_timestamp()
+            RETURNING {DURABLE}"
+        );
+        let rows = self.rows(Call::for_lock(&lock, sql)).await?;
+        Ok(if rows.is_empty() { Answer::Missing } else { Answer::Done })
     }
 
     pub(super) async fn completion_ttl(&self, key: &str) -> Result<Option<Duration>, NodeFailure> {

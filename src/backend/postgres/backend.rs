@@ -92,6 +92,10 @@ impl Locks for PostgresBackend {
         })
     }
 
+    fn requested_at(&self, owner: &str) -> Option<u64> {
+        OwnerId::parse(owner)?.date()
+    }
+
     fn abandoned_owners(&self, name: &str) -> Vec<OwnerId> {
         self.0.claims.abandoned.owners(&self.0.key(RecordKind::Lock, name).to_string())
     }
@@ -182,6 +186,10 @@ impl Administration for PostgresBackend {
         holder: &'a Holder,
     ) -> BoxFuture<'a, NodeReports> {
         Box::pin(self.0.force_release(name, holder).map(|outcome| self.0.pool.report(outcome)))
+    }
+
+    fn revoke<'a>(&'a self, name: &'a str, holder: &'a Holder) -> BoxFuture<'a, NodeReports> {
+        Box::pin(self.0.revoke(name, holder).map(|outcome| self.0.pool.report(outcome)))
     }
 
     fn diagnose(&self) -> BoxFuture<'_, Vec<Diagnosis>> {

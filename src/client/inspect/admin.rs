@@ -145,6 +145,7 @@ impl Locker {
 
     /// Deletes a lock if it still belongs to the acquisition that `holder` describes.
     ///
+    /// Prefer [`revoke`](Self::revoke) unless the holder has stopped.
     /// **A running holder does not notice immediately**, so two clients can hold the lock until it
     /// does. On Redis, it notices at its next renewal, and keeps the lock if it still has a quorum
     /// of nodes. [`NodeReports::done`] is the number of nodes that confirmed the deletion.
@@ -378,7 +379,7 @@ impl Locker {
         })
     }
 
-    fn check_open(&self) -> Result<(), AcquireError> {
+    pub(super) fn check_open(&self) -> Result<(), AcquireError> {
         check_runtime()?;
         self.backend.closed().map_or(Ok(()), Err)
     }

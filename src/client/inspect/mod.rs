@@ -3,3 +3,4 @@
 mod watch;
 pub(crate) mod readiness;
 pub(crate) mod admin;
+mod revoke;

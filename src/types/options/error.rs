@@ -119,6 +119,15 @@ pub enum OptionsError {
     /// The client has stopped, because the Cluster is in use with another number of shards.
     #[error(transparent)]
     Layout(crate::types::layout_error::LayoutError),
+    /// The lock is detached or has no TTL, so a revocation would not end it any sooner.
+    #[error(
+        "cannot revoke {name:?}, because it is detached or never expires; release it with \
+         `quorumlock free` or `force_release`"
+    )]
+    NotRevocable {
+        /// The name of the lock.
+        name: String,
+    },
     /// A duration or count that must be positive is zero.
     #[error("{name} must not be zero")]
     Zero {

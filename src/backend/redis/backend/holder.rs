@@ -77,10 +77,14 @@ fn quorum_holder(responses: &[Response], nodes: usize) -> Option<Holder> {
     })
 }
 
-/// Returns the age of the request that stored `value`, if its owner ID records a time.
-fn requested_ago(value: &str, now_ms: u64) -> Option<Duration> {
+/// Returns the time of the request that stored `value`, if its owner ID records one.
+pub(super) fn requested_at(value: &str) -> Option<u64> {
     // A protocol v1 value has no identity, and its ID is random.
-    let requested_ms = OwnerId::parse(value.split_once('@')?.0)?.unix_ms()?;
+    OwnerId::parse(value.split_once('@')?.0)?.unix_ms()
+}
+
+fn requested_ago(value: &str, now_ms: u64) -> Option<Duration> {
+    let requested_ms = requested_at(value)?;
     is_plausible(requested_ms, now_ms)
         .then(|| Duration::from_millis(now_ms.saturating_sub(requested_ms)))
 }

@@ -50,8 +50,8 @@ use crate::{
     runtime::{Clock, Environment, Mutex},
     types::{
         AcquireError, Answer, ConnectError, Diagnosis, Drained, FailedAttempt, FencingToken,
-        Holder, Key, LockParams, NodeOutcome, NodeReports, OptionsError, OwnerId, RawKeyError,
-        Record, RecordCopying, Resource, ResumeError, Ticket, millis,
+        Holder, Key, LockParams, NodeFailure, NodeOutcome, NodeReports, OptionsError, OwnerId,
+        REVOKED, RawKeyError, Record, RecordCopying, Resource, ResumeError, Ticket, millis,
     },
 };
 
@@ -234,8 +234,11 @@ impl RedisBackend {
 
     async fn delete(&self, key: Key, expected: Option<&str>, queue: Option<Key>) -> NodeReports {
         let deletions = self.admins.iter().map(|node| node.delete(&key, expected, queue.as_ref()));
-        let replies = join_all(deletions).await;
-        let answer = |is_deleted: bool| if is_deleted { Answer::Done } else { Answer::Missing };
+        self.report_changes(join_all(deletions).await)
+    }
+
+    fn report_changes(&self, replies: Vec<Result<bool, NodeFailure>>) -> NodeReports {
+        let answer = |has_changed: bool| if has_changed { Answer::Done } else { Answer::Missing };
         let outcomes: Vec<NodeOutcome> =
             replies.into_iter().map(|reply| reply.map(answer).into()).collect();
         self.quorum.reports(&outcomes)
@@ -344,6 +347,10 @@ impl Locks for RedisBackend {
 
     fn max_fan_out(&self) -> usize {
         self.quorum.share()
+    }
+
+    fn requested_at(&self, owner: &str) -> Option<u64> {
+        holder::requested_at(owner)
     }
 
     fn abandoned_owners(&self, name: &str) -> Vec<OwnerId> {
@@ -522,6 +529,16 @@ impl Administration for RedisBackend {
         let key = self.key(RecordKind::Lock, name);
         let queue = self.queue(name);
         Box::pin(self.delete(key, Some(&holder.owner), Some(queue)))
+    }
+
+    fn revoke<'a>(&'a self, name: &'a str, holder: &'a Holder) -> BoxFuture<'a, NodeReports> {
+        Box::pin(async move {
+            let key = self.key(RecordKind::Lock, name);
+            let revoked = format!("{}@{REVOKED}", holder.revoked_owner());
+            let requests =
+                self.admins.iter().map(|node| node.revoke(&key, &holder.owner, &revoked));
+            self.report_changes(join_all(requests).await)
+        })
     }
 
     fn diagnose(&self) -> BoxFuture<'_, Vec<Diagnosis>> {

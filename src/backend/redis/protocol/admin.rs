@@ -64,6 +64,15 @@ pub(crate) trait Admin: Send + Sync {
         queue: Option<&'a Key>,
     ) -> Pending<'a, bool, NodeFailure>;
 
+    /// Replaces the `expected` value of a lock with `revoked`, and keeps its TTL. Returns whether the
+    /// lock now has that value.
+    fn revoke<'a>(
+        &'a self,
+        key: &'a Key,
+        expected: &'a str,
+        revoked: &'a str,
+    ) -> Pending<'a, bool, NodeFailure>;
+
     fn diagnose<'a>(&'a self, keys: &'a FleetKeys) -> BoxFuture<'a, Diagnosis>;
 
     /// Closes the connections that the driver does not own.

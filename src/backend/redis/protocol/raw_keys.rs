@@ -7,7 +7,7 @@ use fred::util::redis_keyslot;
 use super::marker::FleetKeys;
 use crate::{
     backend::interface::RecordKind,
-    types::{DETACHED, OptionsError, OwnerId, RawKeyError, Resource, identity},
+    types::{DETACHED, OptionsError, OwnerId, REVOKED, RawKeyError, Resource, identity},
 };
 
 /// Every `<prefix><namespace>:<name>` that the library writes.
@@ -66,6 +66,6 @@ pub(crate) fn is_own_value(value: &str, remaining: Duration) -> bool {
     let lock_value = value.strip_prefix('!').unwrap_or(value);
     let Some((owner, name)) = lock_value.split_once('@') else { return false };
     let is_owner_id = OwnerId::parse(owner).is_some_and(|id| id.text().as_str() == owner);
-    let is_identity = identity::check(name).is_ok() || name == DETACHED;
+    let is_identity = identity::check(name).is_ok() || name == DETACHED || name == REVOKED;
     is_owner_id && is_identity
 }

@@ -158,6 +158,10 @@ impl Locks for Sharded {
         self.at(self.focus.start).max_fan_out()
     }
 
+    fn requested_at(&self, owner: &str) -> Option<u64> {
+        self.at(self.focus.start).requested_at(owner)
+    }
+
     fn abandoned_owners(&self, name: &str) -> Vec<OwnerId> {
         self.of(name).abandoned_owners(name)
     }
@@ -277,6 +281,10 @@ impl Administration for Sharded {
         holder: &'a Holder,
     ) -> BoxFuture<'a, NodeReports> {
         self.of(name).force_release(name, holder)
+    }
+
+    fn revoke<'a>(&'a self, name: &'a str, holder: &'a Holder) -> BoxFuture<'a, NodeReports> {
+        self.of(name).revoke(name, holder)
     }
 
     fn diagnose(&self) -> BoxFuture<'_, Vec<Diagnosis>> {

@@ -53,6 +53,11 @@ const TIME_FORBIDDEN: &str = "forbids TIME in scripts, so waiters poll and locks
 
 pub(crate) const READ_LOCKS: &str =
     concat!(include_str!("../protocol/lua/mirror_entry.lua"), include_str!("lua/read_locks.lua"));
+pub(crate) const REVOKE: &str = concat!(
+    include_str!("../protocol/lua/mirror_entry.lua"),
+    include_str!("../protocol/lua/mirror.lua"),
+    include_str!("lua/revoke.lua")
+);
 pub(crate) const WAKE: &str = include_str!("lua/wake.lua");
 
 impl RedisNode {
@@ -251,6 +256,27 @@ impl Admin for RedisNode {
                 commands.eval(WAKE, queue, &[]).await.ok();
             }
             Ok(true)
+        })
+    }
+
+    fn revoke<'a>(
+        &'a self,
+        key: &'a Key,
+        expected: &'a str,
+        revoked: &'a str,
+    ) -> Pending<'a, bool, NodeFailure> {
+        Box::pin(async move {
+            let (commands, _link) = self.key_connection().await?;
+            if self.mirroring.is_denied() {
+                let message = format!(
+                    "NOPERM the revoked lock could be evicted; protecting it requires {MIRROR_PERMISSIONS}"
+                );
+                return Err(NodeFailure::Rejected { message });
+            }
+
+            let keys: Vec<_> = [key].into_iter().chain(self.mirroring.key()).collect();
+            let reply = commands.eval_on(REVOKE, &keys, &[expected, revoked]).await?;
+            Ok(reply.as_i64() == Some(1))
         })
     }
 

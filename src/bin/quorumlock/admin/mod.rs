@@ -2,6 +2,9 @@
 
 pub(crate) mod doctor;
 pub(crate) mod who;
+mod selection;
+pub(crate) mod free;
+pub(crate) mod revoke;
 mod records;
 pub(crate) mod jobs;
 pub(crate) mod reset;

@@ -1,16 +1,14 @@
-//! `quorumlock who` and `quorumlock free`: list holders and force a release.
+//! `quorumlock who`: lists the holders of locks.
 
-use std::io::{self, IsTerminal, Write};
-
-use quorumlock::{AcquireError, Holder, Locker, NodeOutcome, NodeState, OptionsError, RawKeyError};
+use quorumlock::{AcquireError, Holder, Locker, NodeState, OptionsError, RawKeyError};
 use serde_json::{Value, json};
 
 use crate::{
-    args::{Free, Who},
+    args::Who,
     exit::End,
     output::{
         failure::{Failure, note},
-        show::{holder_name, lifetime, printable, show, write},
+        show::{lifetime, printable, show},
     },
     settings::servers::Fleet,
 };
@@ -56,7 +54,7 @@ fn row(name: &str, holder: &Holder, as_json: bool) -> Value {
 }
 
 /// A quarantined node may have lost the key of a holder that is still running.
-fn warn_of_reclaims(locker: &Locker) {
+pub(super) fn warn_of_reclaims(locker: &Locker) {
     let mut nodes = locker.nodes().into_iter();
     if let Some(status) = nodes.find(|node| matches!(node.state, NodeState::Quarantined { .. })) {
         note(&printable(&format!(
@@ -71,7 +69,7 @@ fn identity(holder: &Holder) -> &str {
 }
 
 /// Reads a lock and its permits, writer and readers. Enumerating their names needs no permission to scan.
-async fn holders(locker: &Locker, name: &str) -> Result<Vec<(String, Holder)>, Failure> {
+pub(super) async fn holders(locker: &Locker, name: &str) -> Result<Vec<(String, Holder)>, Failure> {
     let permits = (1..=MAX_PERMITS).map(|slot| format!("{name}#{slot}"));
     let readers = (1..=MAX_READERS).map(|slot| format!("{name}#read#{slot}"));
     let parts = permits.chain([format!("{name}#write")]).chain(readers);
@@ -95,69 +93,4 @@ pub(crate) fn failure(action: &str, error: &AcquireError) -> Failure {
         (_, None) => (End::NoQuorum, format!("cannot {action}: {error}")),
     };
     Failure::new(end, &printable(&why))
-}
-
-/// Forces the release of a lock after the operator's confirmation. Exits with 1 if the lock is not
-/// held or the operator declines.
-pub(crate) async fn free(fleet: &Fleet, free: Free) -> Result<End, Failure> {
-    let locker = fleet.connect().await?.for_lock(&free.name);
-    let name = printable(&free.name);
-
-    // `holders` also lists the permits, writer and readers under this name. If the lock with
-    // exactly this name is held, it comes first.
-    let Some((held, holder)) = holders(&locker, &free.name).await?.into_iter().next() else {
-        note(&format!("{name} is not held"));
-        // A quarantined node may have lost the key of a holder that is still running.
-        warn_of_reclaims(&locker);
-        return Ok(End::Exited(1));
-    };
-    if held != free.name {
-        note(&format!(
-            "{name} is not held, but {} is; pass that name to release it",
-            printable(&held)
-        ));
-        return Ok(End::Exited(1));
-    }
-
-    let identity = printable(holder_name(&holder));
-    if !free.yes && !confirm(&name, &identity)? {
-        return Ok(End::Exited(1));
-    }
-
-    let released = locker.force_release(&free.name, &holder).await;
-    let nodes = released.map_err(|error| failure(&format!("release {name}"), &error))?;
-    for failed in nodes.iter().filter(|node| matches!(node.outcome, NodeOutcome::Failed(_))) {
-        note(&printable(&failed.to_string()));
-    }
-
-    let freed = nodes.done();
-    if freed == 0 {
-        return Err(Failure::new(
-            End::NoQuorum,
-            &format!("cannot release {name}: no reachable node still holds it for {identity}"),
-        ));
-    }
-    write(format!(
-        "released {name} (held by {identity}) on {freed} of {} nodes\n",
-        nodes.iter().len()
-    ));
-    Ok(End::Exited(0))
-}
-
-/// Prompts for confirmation. Fails if stdin is not a terminal.
-fn confirm(name: &str, identity: &str) -> Result<bool, Failure> {
-    if !io::stdin().is_terminal() {
-        let why =
-            format!("{name} is held by {identity}; pass --yes to release it without a prompt");
-        return Err(Failure::new(End::Usage, &why));
-    }
-
-    let prompt = format!(
-        "{name} is held by {identity}. A running holder will only notice at its next renewal.\nRelease the lock anyway? [y/N] "
-    );
-    io::stderr().write_all(prompt.as_bytes()).ok();
-
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer).ok();
-    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }

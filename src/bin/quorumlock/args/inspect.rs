@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
 
 use crate::duration;
 
@@ -41,19 +41,19 @@ pub(crate) struct Who {
     pub(crate) json: bool,
 }
 
-/// Force the release of a lock
-///
-/// Shows the holder and prompts for confirmation. A running holder may overlap with the next holder
-/// until it detects the loss, on Redis at its next renewal. If possible, stop the holder instead.
-///
-/// Exits with status 1 if the lock is not held, and 69 if the deletion fails on so many nodes that
-/// the holder may still have a quorum. If nothing is found while a node is quarantined, repeat the
-/// command after the quarantine. With raw_lock_keys, keys that quorumlock did not write are
-/// refused.
+// The locks that `free` and `revoke` act on. An empty prefix is refused, because an unset shell
+// variable would select every lock.
 #[derive(Args, Debug)]
-pub(crate) struct Free {
+pub(crate) struct Selection {
     /// Name of the lock
-    pub(crate) name: String,
+    #[arg(required_unless_present_any = ["prefix", "holder"])]
+    pub(crate) name: Option<String>,
+    /// Select the locks whose name starts with this text
+    #[arg(long, value_name = "TEXT", conflicts_with = "name", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) prefix: Option<String>,
+    /// Select only the locks of this holder, as "quorumlock who" shows it
+    #[arg(long, value_name = "IDENTITY", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) holder: Option<String>,
     /// Skip the confirmation prompt
     #[arg(short, long)]
     pub(crate) yes: bool,

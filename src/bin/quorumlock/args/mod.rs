@@ -15,7 +15,7 @@ use clap_complete::Shell;
 use self::reference::{ALL_STATUSES, OUTPUT};
 pub(crate) use self::{
     deployment::{Admit, FleetAction, Reset, Verify},
-    inspect::{Format, Free, Jobs, JobsAction, Who},
+    inspect::{Format, Jobs, JobsAction, Selection, Who},
     run::{Cron, Run, Task, Watch},
     servers::Servers,
 };
@@ -60,7 +60,26 @@ pub(crate) enum Action {
     /// if the clients lack the +scan ACL permission, and null unless there are several Redis nodes.
     Status(Format),
     Who(Who),
-    Free(Free),
+    /// Stop the holder of a lock, without an overlap with the next holder
+    ///
+    /// Lists the selected locks once, prompts for confirmation, and acts only on those acquisitions.
+    /// Each holder's next renewal fails, and its lock stays blocked until it would have expired. The
+    /// command waits for that, which takes about one TTL.
+    ///
+    /// Exits with status 1 if no selected lock is held, 64 for a detached lock, which only
+    /// "quorumlock free" releases, and 69 if a holder may have kept its lock. On Redis, omitting the
+    /// name requires the +scan ACL permission.
+    Revoke(Selection),
+    /// Force the release of a lock
+    ///
+    /// Shows the holder and prompts for confirmation. A running holder may overlap with the next holder
+    /// until it detects the loss, on Redis at its next renewal. "quorumlock revoke" avoids that.
+    ///
+    /// Exits with status 1 if the lock is not held, and 69 if the deletion fails on so many nodes that
+    /// the holder may still have a quorum. If nothing is found while a node is quarantined, repeat the
+    /// command after the quarantine. With raw_lock_keys, keys that quorumlock did not write are
+    /// refused.
+    Free(Selection),
     Jobs(Jobs),
     /// Check the servers for problems and suggest fixes
     ///

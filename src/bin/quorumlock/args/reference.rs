@@ -62,6 +62,6 @@ pub(super) const OUTPUT: &str = "\
 Output: Tables escape control, bidirectional and invisible characters, and truncate cells after \
 1,024 characters. --json prints complete values.
 
-Inspection: status, doctor, who, jobs status and jobs list write no keys, and free only deletes \
-the lock. They do not record a node list on empty servers, and their connection time does not \
+Inspection: status, doctor, who, jobs status and jobs list write no keys, and free and revoke only \
+change the lock. They do not record a node list on empty servers, and their connection time does not \
 count towards a quarantine.";

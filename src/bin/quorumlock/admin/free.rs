@@ -1,0 +1,64 @@
+//! `quorumlock free`: forces the release of locks.
+
+use quorumlock::{Holder, Locker};
+
+use super::{
+    selection::{Prompt, conclude, confirmed, note_failed_nodes},
+    who::failure,
+};
+use crate::{
+    args::Selection,
+    exit::End,
+    output::{
+        failure::{Failure, note},
+        show::{holder_name, printable, write},
+    },
+    settings::servers::Fleet,
+};
+
+const PROMPT: Prompt = Prompt {
+    verb: "release",
+    question: "A running holder will only notice at its next renewal; `quorumlock revoke` avoids \
+               that overlap.\nRelease anyway?",
+};
+
+/// Exits with 1 if no lock matches or the operator declines.
+pub(crate) async fn free(fleet: &Fleet, selection: Selection) -> Result<End, Failure> {
+    let locker = fleet.connect().await?;
+    let held = confirmed(&locker, &selection, &PROMPT).await?;
+    if held.is_empty() {
+        return Ok(End::Exited(1));
+    }
+
+    let mut failures = Vec::new();
+    for (name, holder) in &held {
+        failures.extend(release(&locker, name, holder, &selection).await.err());
+    }
+    conclude(failures)
+}
+
+async fn release(
+    locker: &Locker,
+    name: &str,
+    holder: &Holder,
+    selection: &Selection,
+) -> Result<(), Failure> {
+    let released = locker.force_release(name, holder).await;
+    let name = printable(name);
+    let identity = printable(holder_name(holder));
+    let nodes = released.map_err(|error| failure(&format!("release {name}"), &error))?;
+    note_failed_nodes(&nodes);
+
+    let freed = nodes.done();
+    if freed > 0 {
+        let total = nodes.iter().len();
+        write(format!("released {name} (held by {identity}) on {freed} of {total} nodes\n"));
+    } else if selection.name.is_none() {
+        // Some of many locks normally end while the operator reads the prompt.
+        note(&format!("{name} is no longer held by {identity}"));
+    } else {
+        let why = format!("cannot release {name}: no reachable node still holds it for {identity}");
+        return Err(Failure::new(End::NoQuorum, &why));
+    }
+    Ok(())
+}

@@ -1,0 +1,128 @@
+//! `quorumlock revoke`: stops the holders of locks, and waits until their acquisitions are gone.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use quorumlock::{Holder, Locker};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    selection::{Prompt, conclude, confirmed, note_failed_nodes},
+    who::failure,
+};
+use crate::{
+    args::Selection,
+    exit::End,
+    output::{
+        failure::{Failure, note},
+        show::{holder_name, printable, write},
+    },
+    settings::servers::Fleet,
+};
+
+const PROMPT: Prompt = Prompt {
+    verb: "revoke",
+    question: "A holder will lose its lock at its next renewal, which cancels its work.\nRevoke?",
+};
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Added to the wait for a lock, to outlast a restart of the servers.
+const OUTAGE_ALLOWANCE: Duration = Duration::from_secs(15);
+
+/// Exits with 1 if no lock matches or the operator declines.
+pub(crate) async fn revoke(fleet: &Fleet, selection: Selection) -> Result<End, Failure> {
+    let locker = fleet.connect().await?;
+    let held = confirmed(&locker, &selection, &PROMPT).await?;
+    if held.is_empty() {
+        return Ok(End::Exited(1));
+    }
+
+    let mut pending = Vec::new();
+    let mut failures = Vec::new();
+    for (name, holder) in held {
+        if !holder.is_revoked() {
+            match locker.revoke(&name, &holder).await {
+                Ok(nodes) => note_failed_nodes(&nodes),
+                Err(error) => {
+                    failures.push(failure(&format!("revoke {}", printable(&name)), &error));
+                    continue;
+                }
+            }
+        }
+        pending.push(Revocation { name, expires: holder.remaining(), holder });
+    }
+
+    if let Some(longest) = pending.iter().map(|revocation| revocation.expires).max() {
+        note(&format!("waiting about {:.0} s for the expiry", longest.as_secs_f64().ceil()));
+        // On etcd, the failed renewal restarts the TTL.
+        let limit = longest.saturating_mul(3).saturating_add(OUTAGE_ALLOWANCE);
+        failures.extend(wait_until_gone(&locker, pending, limit).await);
+    }
+    conclude(failures)
+}
+
+struct Revocation {
+    name: String,
+    holder: Holder,
+    /// When the holder's validity ends at the latest, from the start of the wait.
+    expires: Duration,
+}
+
+enum Progress {
+    Pending,
+    Gone,
+    Survived,
+}
+
+impl Revocation {
+    fn observe(&mut self, current: Option<&Holder>, elapsed: Duration) -> Progress {
+        match current {
+            Some(current) if current.is_revoked() => {
+                self.expires = elapsed.saturating_add(current.remaining());
+                Progress::Pending
+            }
+            Some(current) if current.is_same_acquisition(&self.holder) => Progress::Survived,
+            // If the servers have lost the key, the holder can restore it while it is valid.
+            None if elapsed < self.expires => Progress::Pending,
+            Some(_) | None => Progress::Gone,
+        }
+    }
+
+    fn describe(&self) -> String {
+        format!("{} (held by {})", printable(&self.name), printable(holder_name(&self.holder)))
+    }
+
+    fn failed(&self, cause: &str) -> Failure {
+        Failure::new(End::NoQuorum, &format!("cannot revoke {}: {cause}", self.describe()))
+    }
+}
+
+async fn wait_until_gone(
+    locker: &Locker,
+    mut pending: Vec<Revocation>,
+    limit: Duration,
+) -> Vec<Failure> {
+    let started = Instant::now();
+    let mut failures = Vec::new();
+    let mut read_failure = None;
+    while !pending.is_empty() && started.elapsed() < limit {
+        let elapsed = started.elapsed();
+        let read = locker.holders_of(pending.iter().map(|revocation| &revocation.name)).await;
+        read_failure = read.as_ref().err().map(|error| failure("read the lock", error).why);
+
+        if let Ok(current) = read.map(BTreeMap::from_iter) {
+            for mut revocation in std::mem::take(&mut pending) {
+                match revocation.observe(current.get(&revocation.name), elapsed) {
+                    Progress::Pending => pending.push(revocation),
+                    Progress::Gone => write(format!("revoked {}\n", revocation.describe())),
+                    Progress::Survived => failures.push(revocation.failed(
+                        "the holder has kept it, as it can after a server restart; repeat this command",
+                    )),
+                }
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+
+    let cause = read_failure.as_deref().unwrap_or("it has not expired; stop the holder's process");
+    failures.extend(pending.iter().map(|revocation| revocation.failed(cause)));
+    failures
+}

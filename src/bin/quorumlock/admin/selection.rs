@@ -1,0 +1,110 @@
+//! Lists the acquisitions for `free` and `revoke` once, and has the operator confirm them.
+
+use std::io::{self, IsTerminal, Write};
+
+use quorumlock::{Holder, Locker, NodeOutcome, NodeReports};
+
+use super::who::{failure, holders, warn_of_reclaims};
+use crate::{
+    args::Selection,
+    exit::End,
+    output::{
+        failure::{Failure, note},
+        show::{holder_name, printable},
+    },
+};
+
+/// The words with which a subcommand prompts.
+pub(super) struct Prompt {
+    pub(super) verb: &'static str,
+    pub(super) question: &'static str,
+}
+
+/// Returns the name and holder of each selected lock, or none if the operator declines.
+pub(super) async fn confirmed(
+    locker: &Locker,
+    selection: &Selection,
+    prompt: &Prompt,
+) -> Result<Vec<(String, Holder)>, Failure> {
+    let mut held = match &selection.name {
+        Some(name) => by_name(&locker.for_lock(name), name).await?,
+        None => by_prefix(locker, selection.prefix.as_deref().unwrap_or_default()).await?,
+    };
+
+    if let Some(identity) = selection.holder.as_ref().filter(|_| !held.is_empty()) {
+        held.retain(|(_, holder)| holder.identity() == identity);
+        if held.is_empty() {
+            let identity = printable(identity);
+            note(&format!("{identity} holds no matching lock; `quorumlock who` lists the holders"));
+        }
+    }
+
+    let may_proceed = held.is_empty() || selection.yes || confirm(&held, prompt)?;
+    Ok(if may_proceed { held } else { Vec::new() })
+}
+
+async fn by_name(locker: &Locker, name: &str) -> Result<Vec<(String, Holder)>, Failure> {
+    let shown = printable(name);
+    // `holders` also lists the permits, writer and readers under this name. If the lock with
+    // exactly this name is held, it comes first.
+    match holders(locker, name).await?.into_iter().next() {
+        Some((held, holder)) if held == name => return Ok(vec![(held, holder)]),
+        Some((held, _)) => {
+            note(&format!("{shown} is not held, but {} is; pass that name", printable(&held)));
+        }
+        None => {
+            note(&format!("{shown} is not held"));
+            warn_of_reclaims(locker);
+        }
+    }
+    Ok(Vec::new())
+}
+
+async fn by_prefix(locker: &Locker, prefix: &str) -> Result<Vec<(String, Holder)>, Failure> {
+    let listed = locker.holders_with_prefix(prefix).await;
+    let held = listed.map_err(|error| failure("list the locks", &error))?;
+    if held.is_empty() {
+        note("no matching lock is held");
+        warn_of_reclaims(locker);
+    }
+    Ok(held)
+}
+
+/// Prompts for confirmation. Fails if stdin is not a terminal.
+fn confirm(held: &[(String, Holder)], Prompt { verb, question }: &Prompt) -> Result<bool, Failure> {
+    let lines: Vec<_> = held
+        .iter()
+        .map(|(name, holder)| {
+            format!("{} is held by {}", printable(name), printable(holder_name(holder)))
+        })
+        .collect();
+
+    if !io::stdin().is_terminal() {
+        let why = if let [line] = &*lines {
+            format!("{line}; pass --yes to {verb} it without a prompt")
+        } else {
+            format!("{} locks match; pass --yes to {verb} them without a prompt", lines.len())
+        };
+        return Err(Failure::new(End::Usage, &why));
+    }
+
+    write!(io::stderr(), "{}\n{question} [y/N] ", lines.join("\n")).ok();
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).ok();
+    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
+}
+
+pub(super) fn note_failed_nodes(nodes: &NodeReports) {
+    for failed in nodes.iter().filter(|node| matches!(node.outcome, NodeOutcome::Failed(_))) {
+        note(&printable(&failed.to_string()));
+    }
+}
+
+/// Prints all failures but the last, which it returns.
+pub(super) fn conclude(mut failures: Vec<Failure>) -> Result<End, Failure> {
+    let Some(last) = failures.pop() else { return Ok(End::Exited(0)) };
+    for failure in failures {
+        note(&failure.why);
+    }
+    Err(last)
+}

@@ -207,7 +207,10 @@ pub use crate::{
         },
         leader::{campaign::Election, election::LeadError},
         locker::{Locker, run::RunError},
-        shared::multi::AllGuard,
+        shared::{
+            multi::AllGuard,
+            read_write::downgrade::{DowngradeError, DowngradeFailure},
+        },
     },
     types::{
         config_error::ConfigError,

@@ -73,7 +73,7 @@ pub(crate) trait Guard: Borrow<LockGuard> + Into<LockGuard> + Send + 'static {
 pub struct LockGuard {
     lease: Arc<dyn Lease>,
     /// Shared to keep guards small.
-    context: Arc<GuardContext>,
+    pub(in crate::client) context: Arc<GuardContext>,
     /// Covers the guard's lifetime and is never entered. `None` if tracing is disabled.
     span: Option<Box<Span>>,
     /// `None` unless the acquisition requested a token.

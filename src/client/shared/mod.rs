@@ -1,5 +1,5 @@
 //! Recipes that combine several locks: semaphores, read/write locks and sets of locks.
 
-mod semaphore;
-mod read_write;
 pub(crate) mod multi;
+mod semaphore;
+pub(crate) mod read_write;

@@ -25,7 +25,7 @@ const MAX_LOCKS: usize = 64;
 
 /// A set of held locks. The set is lost as soon as any of its locks is lost.
 ///
-/// Returned by [`Locker::acquire_all`] and, as `AllGuard<FencedGuard>`, by
+/// Returned by [`Locker::acquire_all`], by [`Locker::permits`] and, as `AllGuard<FencedGuard>`, by
 /// [`Locker::acquire_all_fenced`].
 ///
 /// # Drop
@@ -35,7 +35,7 @@ const MAX_LOCKS: usize = 64;
 #[must_use = "if unused the locks are released immediately"]
 #[clippy::has_significant_drop]
 pub struct AllGuard<G = LockGuard> {
-    guards: Vec<G>,
+    pub(super) guards: Vec<G>,
 }
 
 impl<G: Borrow<LockGuard> + Into<LockGuard>> AllGuard<G> {

@@ -13,6 +13,7 @@
 //! 5. The validity of the returned guard is checked last, because the process may pause at any await.
 
 mod drain;
+pub(crate) mod downgrade;
 
 use std::time::Duration;
 
@@ -29,6 +30,9 @@ use crate::{
     types::{AcquireError, LockParams, OptionsError, resource::check_stem},
 };
 
+/// How errors and guards describe the two kinds of lock.
+const READ_LOCK: &str = "the read lock";
+const WRITE_LOCK: &str = "the write lock";
 /// A protocol constant: a writer that drained fewer slots would not exclude all readers.
 const READ_SLOTS: usize = 64;
 /// Limits how long a paused reader blocks the gate, and distinguishes it from a writer.
@@ -112,7 +116,7 @@ impl Locker {
     pub async fn read(&self, name: &str) -> Result<LockGuard, AcquireError> {
         let slots = &self.read_slots(name)?;
         let params = self.default_params()?;
-        let locker = self.acquiring("the read lock", name);
+        let locker = self.acquiring(READ_LOCK, name);
 
         let take_slot = async |wait: Duration| {
             let full = || format!("it already has {READ_SLOTS} readers, which is the limit");
@@ -163,7 +167,7 @@ impl Locker {
         let slots = &self.read_slots(name)?;
         let drain = |wait: Duration| self.drain(slots, wait).map_ok(|()| Keep::Gate);
         let params = self.default_params()?;
-        let locker = self.acquiring("the write lock", name);
+        let locker = self.acquiring(WRITE_LOCK, name);
 
         // A reader that waited to write would hold the gate, and block all other readers.
         let slot_names: Vec<_> = slots.all().map(|slot| slots.lock_name(slot)).collect();

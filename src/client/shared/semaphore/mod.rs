@@ -4,6 +4,7 @@
 
 mod search;
 mod dispatcher;
+mod several;
 
 use std::time::Duration;
 

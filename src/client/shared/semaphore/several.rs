@@ -1,0 +1,105 @@
+//! Acquires several permits of a semaphore under one guard.
+//!
+//! A caller collects its permits while it holds the *gate*, `<name>#0`. Only one caller at a time
+//! therefore holds some permits while it waits for others, which rules out a deadlock. It keeps
+//! each permit that it gets, so callers of single permits cannot starve it.
+
+use futures::{
+    FutureExt,
+    future::{join_all, try_join_all},
+};
+
+use crate::{
+    client::{guard::LockGuard, locker::Locker, shared::multi::AllGuard, slots::Slots},
+    types::{AcquireError, LockParams, options::check_count},
+};
+
+impl Locker {
+    /// Acquires `wanted` of a semaphore's `permits` under one guard, waiting until all are held.
+    ///
+    /// These calls are served in arrival order, and share the semaphore with [`permit`](Self::permit).
+    /// The first in line keeps the permits that it has collected while it waits for the rest. No
+    /// deadlock is possible, unless a caller already holds permits of the same semaphore.
+    ///
+    /// The calls queue for the lock `<name>#0`, so even with enough free permits, a call with a
+    /// zero timeout fails while another is in progress.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AcquireError::Options`] at once unless `wanted` is between 1 and `permits`. See
+    /// [`permit`](Self::permit) for the other errors. The caller holds no permit after an error.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: dropping the future releases any partial acquisition in the background.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
+    /// # async fn train() {}
+    /// let three_of_five = locker.permits("gpu", 5, 3).await?;
+    /// three_of_five.run(train()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn permits(
+        &self,
+        name: &str,
+        permits: usize,
+        wanted: usize,
+    ) -> Result<AllGuard, AcquireError> {
+        // The caller has already waited for headroom at the gate, and blocks others while it holds that.
+        let params = LockParams { ignores_load: true, ..self.default_params()? };
+        let slots = Slots::new(name, permits, params)?;
+        check_count("the number of requested permits", wanted, permits)?;
+        self.acquiring("permits of", name).collect_permits(&slots, wanted).boxed().await
+    }
+
+    /// Starts over if the gate or a permit is lost before all permits are held.
+    async fn collect_permits(
+        &self,
+        slots: &Slots,
+        wanted: usize,
+    ) -> Result<AllGuard, AcquireError> {
+        let params = self.default_params()?;
+        let called = self.clock.now();
+        let elapsed = || self.clock.now().since(called);
+        let left = || params.wait.saturating_sub(elapsed());
+        let gate_name = slots.lock_name(0);
+
+        loop {
+            let gate_params = LockParams { wait: left(), ..params };
+            let acquire = self.backend.acquire(&gate_name, &gate_params, false);
+            let gate: LockGuard = self.guarded(&gate_name, acquire).await.map_err(|error| {
+                let cause = || "an earlier call is still collecting its permits".to_owned();
+                error.waited(elapsed()).held_because(cause)
+            })?;
+
+            let requests = try_join_all((0..wanted).map(|_| self.take_slot(slots, left())));
+            let expiry = if let Ok(collected) = gate.run(requests).await {
+                let mut guards = collected.map_err(|error| {
+                    let cause = || format!("fewer than {wanted} permits are free");
+                    error.waited(elapsed()).held_because(cause)
+                })?;
+                guards.sort_by(|a, b| a.resource().cmp(b.resource()));
+                gate.release().await.ok();
+                join_all(guards.iter().map(|guard| guard.refresh(&params))).await;
+
+                match guards.iter().find(|guard| guard.is_lost()) {
+                    Some(lost) => self.expired(lost, &params, elapsed()),
+                    None => return Ok(AllGuard { guards }),
+                }
+            } else {
+                self.expired(&gate, &params, elapsed())
+            };
+
+            if left().is_zero() {
+                return Err(self.explain(expiry, &gate_name));
+            }
+            tracing::debug!(lock = slots.name, "collecting the permits again after a loss");
+        }
+    }
+}

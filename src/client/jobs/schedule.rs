@@ -7,7 +7,10 @@ use std::{
 
 #[cfg(feature = "cron")]
 use super::cron::{Expression, ScheduleError, ZonedCron};
-use crate::types::options::{OptionsError, millis};
+use crate::types::{
+    options::{OptionsError, millis},
+    ticket::fingerprint,
+};
 
 const EVERY: &str = "@every ";
 const UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
@@ -37,6 +40,9 @@ const MAX_COUNTED: usize = 10_000;
 pub struct Schedule {
     times: Times,
     catch_up: Duration,
+    jitter: Duration,
+    /// The job's name, once it is scheduled. It determines the jitter.
+    pub(super) job: String,
     pub(crate) attempts: u32,
     pub(crate) total_attempts: Option<u32>,
     pub(crate) drain_timeout: Duration,
@@ -97,6 +103,8 @@ impl Schedule {
         Self {
             times,
             catch_up: Duration::from_secs(3600),
+            jitter: Duration::ZERO,
+            job: String::new(),
             attempts: 3,
             total_attempts: None,
             drain_timeout: Duration::from_secs(25),
@@ -108,6 +116,18 @@ impl Schedule {
     /// The window is at least 5 s, and always ends when the next occurrence is due.
     pub fn catch_up(mut self, window: Duration) -> Self {
         self.catch_up = window.max(MIN_CATCH_UP);
+        self
+    }
+
+    /// Delays the start of each occurrence by up to `max`, to spread jobs that share a schedule.
+    /// Defaults to zero.
+    ///
+    /// The delay is a hash of the job's name and the scheduled time, so all replicas agree on it. It
+    /// is at most half the time to the next occurrence, and [`catch_up`](Self::catch_up) counts from
+    /// its end. The job still receives the scheduled time, and its status shows that time. Retries
+    /// and requested runs are not delayed, and neither is a replica without this setting.
+    pub fn jitter(mut self, max: Duration) -> Self {
+        self.jitter = max;
         self
     }
 
@@ -180,9 +200,16 @@ impl Schedule {
         times.take(MAX_COUNTED).take_while(|time| *time < end).map(|_| 1).sum()
     }
 
-    /// Whether a first attempt of the occurrence `at` may start at `now`.
-    pub(crate) fn can_catch_up(&self, at: u64, now: u64) -> bool {
-        now.saturating_sub(at) <= millis(self.catch_up)
+    /// Returns the end of the occurrence's jitter. Replicas of all versions must agree on it.
+    pub(crate) fn start_of(&self, Occurrence { at, next }: Occurrence) -> u64 {
+        let max = millis(self.jitter).min(next.saturating_sub(at) / 2);
+        let hash = fingerprint(&[&self.job, &at.to_string()]);
+        at.saturating_add(hash.checked_rem(max).unwrap_or(0))
+    }
+
+    /// Whether it is not too late for a first attempt of the occurrence.
+    pub(crate) fn can_catch_up(&self, occurrence: Occurrence, now: u64) -> bool {
+        now.saturating_sub(self.start_of(occurrence)) <= millis(self.catch_up)
     }
 
     /// How often all replicas together may start one occurrence.

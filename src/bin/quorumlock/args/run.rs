@@ -149,6 +149,12 @@ pub(crate) struct Cron {
     /// Values below 5s count as 5s.
     #[arg(long, value_name = "TIME", value_parser = duration::parse, default_value = "1h")]
     pub(crate) catch_up: Duration,
+    /// Delay each run by up to TIME, to spread jobs that share a schedule
+    ///
+    /// All machines compute the same delay from the name and the scheduled time. It is at most half
+    /// the time to the next run. Retries and requested runs are not delayed.
+    #[arg(long, value_name = "TIME", value_parser = duration::parse, default_value = "0s")]
+    pub(crate) jitter: Duration,
     /// Maximum number of attempts per scheduled time on this machine
     #[arg(long, value_name = "NUMBER", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) attempts: u32,

@@ -61,7 +61,7 @@ pub(crate) async fn cron(fleet: &Fleet, cron: Cron) -> Result<End, Failure> {
 pub(super) fn schedule(cron: &Cron) -> Result<Schedule, Failure> {
     let schedule = Schedule::cron(cron.expression(), &cron.tz)
         .map_err(|error| Failure::new(End::Usage, &error))?;
-    let schedule = schedule.catch_up(cron.catch_up).attempts(cron.attempts);
+    let schedule = schedule.catch_up(cron.catch_up).jitter(cron.jitter).attempts(cron.attempts);
     Ok(match cron.total_attempts {
         Some(total) => schedule.total_attempts(total),
         None => schedule,

@@ -155,7 +155,7 @@ impl History {
             return Decision::Ignore;
         }
 
-        if schedule.can_catch_up(at, now) {
+        if schedule.can_catch_up(Occurrence { at, next }, now) {
             return Decision::Start;
         }
 

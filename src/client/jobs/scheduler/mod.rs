@@ -9,6 +9,7 @@
 mod claim;
 mod attempt;
 mod monitor;
+mod jitter;
 
 use std::{
     convert::Infallible,
@@ -252,11 +253,16 @@ struct Run {
 impl<'a> Scheduler<'a> {
     /// Validates the name, the schedule and the client's default options, and creates the
     /// scheduler.
-    fn new(locker: &'a Locker, name: &'a str, schedule: Schedule) -> Result<Self, AcquireError> {
+    fn new(
+        locker: &'a Locker,
+        name: &'a str,
+        mut schedule: Schedule,
+    ) -> Result<Self, AcquireError> {
         check_job_name(name)?;
         schedule.check()?;
         locker.default_params()?;
         check_runtime()?;
+        name.clone_into(&mut schedule.job);
 
         metrics::job_registered(name);
         #[cfg(feature = "cron")]
@@ -314,6 +320,10 @@ impl<'a> Scheduler<'a> {
     /// Waits for a run that this replica should start. Returns `None` once the next occurrence is
     /// due.
     async fn next_run(&mut self, progress: &mut Progress) -> Result<Option<Run>, AcquireError> {
+        if let Some(run) = self.wait_out_jitter(progress).await? {
+            return Ok(Some(run));
+        }
+
         if !progress.is_done {
             match self.claim(progress.occurrence, Eligible::AnyRun).await? {
                 Some(run) => return Ok(Some(run)),

@@ -205,7 +205,7 @@ pub use crate::{
             once::{Once, OnceError},
             schedule::Schedule,
         },
-        leader::{campaign::Election, election::LeadError},
+        leader::{campaign::Election, election::LeadError, partitions::term::PartitionGuard},
         locker::{Locker, run::RunError},
         shared::{
             multi::AllGuard,

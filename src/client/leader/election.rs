@@ -13,7 +13,8 @@ use crate::{
     types::{AcquireError, LockOptions, error_debug::debug_as_display},
 };
 
-/// The error returned by [`Locker::lead_with`], [`Locker::campaign`] and [`Election::changed`](crate::Election::changed).
+/// The error returned by [`Locker::lead_with`], [`Locker::lead_partitions`], [`Locker::campaign`]
+/// and [`Election::changed`](crate::Election::changed).
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LeadError {
@@ -118,7 +119,7 @@ impl Locker {
         Ok((guard, lease))
     }
 
-    fn warn_about_max_hold(&self, name: &str) {
+    pub(super) fn warn_about_max_hold(&self, name: &str) {
         let defaults = &self.context.defaults;
         let Some(max_hold) = defaults.max_hold else { return };
         if defaults.inherits_max_hold && max_hold != Duration::MAX {

@@ -1,4 +1,5 @@
-//! Leader election, with a closure or a handle.
+//! Leader election, with a closure or a handle, and for many partitions.
 
 pub(crate) mod election;
 pub(crate) mod campaign;
+pub(crate) mod partitions;

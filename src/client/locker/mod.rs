@@ -56,18 +56,19 @@ pub(crate) const JOB_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// | Change the TTL or timeout of one call | [`with_options`](Self::with_options) |
 /// | Continue a [detached](crate::LockGuard::detach) lock in another process | [`resume`](Self::resume) |
 /// | Elect a leader | [`lead_with`](Self::lead_with) |
+/// | Share partitions evenly between replicas | [`lead_partitions`](Self::lead_partitions) |
 /// | Check whether this replica is the leader | [`campaign`](Self::campaign) |
 /// | Follow the current leader or holder | [`watch_holder`](Self::watch_holder) |
 /// | Run a periodic or cron job on one replica | [`schedule`](Self::schedule), [`schedule_until`](Self::schedule_until) |
 /// | Inspect and control scheduled jobs | [`jobs`](Self::jobs), [`job`](Self::job), [`pause_job`](Self::pause_job), [`resume_job`](Self::resume_job), [`trigger_job`](Self::trigger_job), [`cancel_job_trigger`](Self::cancel_job_trigger), [`remove_job`](Self::remove_job) |
 /// | Run a job once, or with a cooldown | [`once`](Self::once), [`once_per`](Self::once_per) |
-/// | Limit concurrency with a semaphore | [`permit`](Self::permit), [`try_permit`](Self::try_permit) |
-/// | Share a lock between readers | [`read`](Self::read), [`write`](Self::write) |
+/// | Limit concurrency with a semaphore | [`permit`](Self::permit), [`try_permit`](Self::try_permit), [`permits`](Self::permits) |
+/// | Share a lock between readers | [`read`](Self::read), [`write`](Self::write), [`downgrade`](Self::downgrade) |
 /// | Acquire multiple locks without deadlock | [`acquire_all`](Self::acquire_all), [`try_acquire_all`](Self::try_acquire_all), [`acquire_all_fenced`](Self::acquire_all_fenced) |
 /// | Wait for the servers, or answer a readiness probe | [`wait_until_ready`](Self::wait_until_ready), [`is_ready`](Self::is_ready) |
 /// | Monitor the servers | [`nodes`](Self::nodes), [`node_events`](Self::node_events), [`diagnose`](Self::diagnose) |
 /// | Inspect held locks | [`holder`](Self::holder), [`holders`](Self::holders), [`holders_with_prefix`](Self::holders_with_prefix), [`holders_of`](Self::holders_of) |
-/// | Release another client's lock | [`force_release`](Self::force_release) |
+/// | End another client's lock | [`revoke`](Self::revoke), [`force_release`](Self::force_release) |
 /// | Inspect completed jobs | [`completions`](Self::completions), [`completion_ttl`](Self::completion_ttl), [`record_copying`](Self::record_copying) |
 /// | Allow a completed job to run again | [`reset_completion`](Self::reset_completion) |
 /// | Shut down gracefully | [`shutdown`](Self::shutdown) |

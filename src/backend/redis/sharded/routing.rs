@@ -27,6 +27,9 @@ fn stem(mut name: &str) -> &str {
         let shorter = match name.rsplit_once('#') {
             Some((stem, "read" | "write")) => stem,
             Some((stem, slot)) if matches!(slot.parse(), Ok(0..=MAX_SLOT_SUFFIX)) => stem,
+            Some((stem, part)) if part.starts_with("partition-") || part.starts_with("member-") => {
+                stem
+            }
             _ => lock_of(name),
         };
         if shorter.len() == name.len() {
@@ -82,7 +85,8 @@ mod tests {
     fn all_keys_of_a_recipe_share_a_shard() {
         for name in ["job", "#", "#1", "a#write", "a#read", "a#7", "a{", "a@occurrence:5"] {
             let locks =
-                ["#0", "#1", "#512", "#write", "#read#64"].map(|suffix| format!("{name}{suffix}"));
+                ["#0", "#1", "#512", "#write", "#read#64", "#partition-1023", "#member-1-of-12"]
+                    .map(|suffix| format!("{name}{suffix}"));
             for key in locks.into_iter().chain([occurrence_key(name, u64::MAX)]) {
                 assert_eq!(stem(&key), stem(name), "{key}");
             }

@@ -1,0 +1,120 @@
+//! Decides how many partitions a replica leads.
+//!
+//! 1. The earliest members get the larger shares. A new member therefore raises no other's share,
+//!    and a departure lowers none, so no partition moves in vain.
+//! 2. A partition that stays free is an *orphan*. Any replica adopts it, and keeps that many more
+//!    until the members change. Giving it up sooner would leave its work undone again.
+//! 3. A member that finds no partition for its share joins again, which is such a change.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use crate::runtime::Moment;
+
+/// The time in which partitions move.
+const MOVE_TIME: Duration = Duration::from_secs(15);
+const MAX_REJOIN_DELAY: Duration = Duration::from_secs(900);
+
+/// Returns the share of the member that joined after `rank` others.
+pub(super) fn share(partitions: usize, members: usize, rank: usize) -> usize {
+    partitions.saturating_sub(rank).div_ceil(members.max(1))
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    /// How many partitions to lead.
+    pub(super) target: usize,
+    pub(super) should_rejoin: bool,
+}
+
+pub(super) struct Planner {
+    orphan_after: Duration,
+    free_since: BTreeMap<usize, Moment>,
+    /// How many partitions the replica leads above its share.
+    adopted: usize,
+    /// Since when the replica has found no partition for its share.
+    short_since: Option<Moment>,
+    /// Doubles with each attempt, because that can interrupt the work on adopted partitions.
+    rejoin_delay: Duration,
+}
+
+impl Planner {
+    pub(super) fn new(orphan_after: Duration) -> Self {
+        Self {
+            orphan_after,
+            free_since: BTreeMap::new(),
+            adopted: 0,
+            short_since: None,
+            rejoin_delay: MOVE_TIME,
+        }
+    }
+
+    pub(super) fn members_changed(&mut self) {
+        self.adopted = 0;
+        self.short_since = None;
+    }
+
+    /// Records which partitions a replica could acquire.
+    pub(super) fn observe(&mut self, free: &[usize], now: Moment) {
+        let since = |partition| self.free_since.get(partition).copied().unwrap_or(now);
+        self.free_since = free.iter().map(|partition| (*partition, since(partition))).collect();
+    }
+
+    /// Records that a partition has had a leader since the last observation.
+    pub(super) fn taken(&mut self, partition: usize) {
+        self.free_since.remove(&partition);
+    }
+
+    pub(super) fn is_orphan(&self, partition: usize, now: Moment) -> bool {
+        self.free_since.get(&partition).is_some_and(|since| now.since(*since) >= self.orphan_after)
+    }
+
+    pub(super) fn orphans(&self, now: Moment) -> usize {
+        self.free_since.keys().filter(|partition| self.is_orphan(**partition, now)).count()
+    }
+
+    /// `share` is `None` if the members are unknown. `leading` excludes the terms that are stopping.
+    pub(super) fn plan(&mut self, share: Option<usize>, leading: usize, now: Moment) -> Plan {
+        let with_orphans = leading.saturating_add(self.orphans(now));
+        let Some(share) = share else { return Plan { target: with_orphans, should_rejoin: false } };
+
+        // An adoption ends when another replica takes the partition over.
+        let available = leading.saturating_add(self.free_since.len());
+        self.adopted = self.adopted.min(available.saturating_sub(share));
+        if with_orphans > leading {
+            self.adopted = self.adopted.max(with_orphans.saturating_sub(share));
+        }
+
+        if leading >= share {
+            self.rejoin_delay = MOVE_TIME;
+        }
+        self.short_since = (available < share).then(|| self.short_since.unwrap_or(now));
+        // A crashed replica's partitions can outlast its membership by up to a TTL.
+        let limit = self.rejoin_delay.saturating_add(self.orphan_after);
+        let should_rejoin = self.short_since.is_some_and(|since| now.since(since) >= limit);
+        Plan { target: share.saturating_add(self.adopted), should_rejoin }
+    }
+
+    pub(super) fn rejoined(&mut self) {
+        self.rejoin_delay = self.rejoin_delay.saturating_mul(2).min(MAX_REJOIN_DELAY);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shares_are_even_and_only_shrink_when_a_member_joins() {
+        for partitions in [1, 5, 12, 64, 1_000, 1_024] {
+            for members in 1..=64 {
+                let shares: Vec<_> =
+                    (0..members).map(|rank| share(partitions, members, rank)).collect();
+                assert_eq!(shares.iter().sum::<usize>(), partitions);
+                for (rank, own) in shares.into_iter().enumerate() {
+                    assert!(own - partitions / members <= 1);
+                    assert!(share(partitions, members + 1, rank) <= own);
+                }
+            }
+        }
+    }
+}

@@ -9,6 +9,7 @@
 //!
 //! - [`memory`] protects values in this process.
 //! - [`redis`] protects values in Redis or Valkey.
+//! - [`sql`] has the statements for any PostgreSQL driver.
 //! - `postgres` protects PostgreSQL transactions. It requires the `postgres` feature.
 //! - `sqlx` protects sqlx transactions on PostgreSQL, MySQL and SQLite. These require the `sqlx`, `mysql`
 //!   and `sqlite` feature, respectively.
@@ -22,6 +23,7 @@
 
 pub mod memory;
 pub mod redis;
+pub mod sql;
 #[cfg(feature = "postgres")]
 #[cfg_attr(docsrs, doc(cfg(feature = "postgres")))]
 pub mod postgres;
@@ -29,7 +31,7 @@ pub mod postgres;
 #[cfg_attr(docsrs, doc(cfg(any(feature = "sqlx", feature = "mysql", feature = "sqlite"))))]
 pub mod sqlx;
 #[cfg(any(feature = "postgres", feature = "sqlx", feature = "mysql", feature = "sqlite"))]
-mod sql;
+mod sql_rules;
 
 use crate::types::FencingToken;
 

@@ -29,7 +29,7 @@ use futures::FutureExt;
 use tokio_postgres::{Transaction, types::Type};
 
 pub use super::sql::{CHECK, MIGRATION};
-use super::{StaleToken, sql};
+use super::{StaleToken, sql_rules};
 use crate::types::FencingToken;
 
 /// Checks a fencing token and raises the resource's fence to it.
@@ -67,13 +67,13 @@ pub async fn check(
     resource: &str,
     token: FencingToken,
 ) -> Result<(), CheckError> {
-    let presented = sql::parameter(token).ok_or(CheckError::TooLarge { presented: token })?;
+    let presented = sql_rules::parameter(token).ok_or(CheckError::TooLarge { presented: token })?;
     let rows = transaction
         .query_typed(CHECK, &[(&resource, Type::TEXT), (&presented, Type::INT8)])
         .boxed()
         .await?;
     let row = rows.first().ok_or(CheckError::NotRecorded)?;
-    Ok(sql::compare(token, row.try_get(0)?)?)
+    Ok(sql_rules::compare(token, row.try_get(0)?)?)
 }
 
 /// The error returned by [`check`]. Always roll back the transaction after it.
@@ -110,6 +110,6 @@ impl CheckError {
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         let Self::Database(error) = self else { return false };
-        error.code().is_some_and(|state| sql::is_retryable(state.code()))
+        error.code().is_some_and(|state| sql_rules::is_retryable(state.code()))
     }
 }

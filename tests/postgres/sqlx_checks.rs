@@ -4,6 +4,7 @@ use quorumlock::{
     FencingToken,
     fenced::{
         StaleToken, postgres,
+        sql::ENFORCE,
         sqlx::{CheckError, check},
     },
 };
@@ -76,4 +77,30 @@ async fn sqlx_serialization_failure_is_retryable() {
     commit(&pool, "a", 33).await.unwrap();
     let error = check(&mut transaction, "a", token(34)).await.unwrap_err();
     assert!(error.is_retryable() && !error.is_stale(), "{error:?}");
+}
+
+#[tokio::test]
+async fn enforce_aborts_the_transaction_of_a_stale_token() {
+    let server = Postgres::start();
+    server.migrated().await.batch_execute("CREATE TABLE writes (token bigint)").await.unwrap();
+    let pool = PgPool::connect_lazy(&server.url()).unwrap();
+
+    let mut errors = Vec::new();
+    for token in [33_i64, 33, 35, 34] {
+        let mut transaction = pool.begin().await.unwrap();
+        transaction
+            .execute(sqlx::query("INSERT INTO writes VALUES ($1)").bind(token))
+            .await
+            .unwrap();
+        errors.extend(transaction.execute(sqlx::query(ENFORCE).bind("a").bind(token)).await.err());
+        transaction.commit().await.ok();
+    }
+
+    assert_eq!(server.sql("SELECT array_agg(token ORDER BY token) FROM writes"), "{33,33,35}");
+    let error = errors[0].as_database_error().unwrap();
+    assert_eq!(error.code().unwrap(), "22P02");
+    assert!(
+        error.message().contains("stale fencing token 34: the resource has seen 35"),
+        "{error}"
+    );
 }

@@ -1,7 +1,7 @@
 //! The error of all checks.
 
 use crate::{
-    fenced::{StaleToken, sql},
+    fenced::{StaleToken, sql_rules},
     types::FencingToken,
 };
 
@@ -49,6 +49,6 @@ impl CheckError {
         }
         // SQLite reports `SQLITE_BUSY`, `SQLITE_LOCKED` and their extended codes instead of an SQLSTATE.
         let is_busy = |code: &str| matches!(code, "5" | "6" | "261" | "262" | "517");
-        error.code().is_some_and(|code| sql::is_retryable(&code) || is_busy(&code))
+        error.code().is_some_and(|code| sql_rules::is_retryable(&code) || is_busy(&code))
     }
 }

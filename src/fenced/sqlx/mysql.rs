@@ -4,7 +4,7 @@ use futures::FutureExt;
 use sqlx::{MySql, MySqlConnection, Transaction};
 
 use super::error::CheckError;
-use crate::{fenced::sql, types::FencingToken};
+use crate::{fenced::sql_rules, types::FencingToken};
 
 /// The SQL that creates the `quorumlock_fence` table. Add it to your database migrations.
 pub const MIGRATION: &str = "\
@@ -79,10 +79,10 @@ async fn raise_fence(
     resource: &str,
     token: FencingToken,
 ) -> Result<(), CheckError> {
-    let presented = sql::parameter(token).ok_or(CheckError::TooLarge { presented: token })?;
+    let presented = sql_rules::parameter(token).ok_or(CheckError::TooLarge { presented: token })?;
     let raise = sqlx::query(RAISE).bind(resource.as_bytes()).bind(presented).bind(presented);
     raise.execute(&mut *connection).await?;
     let read = sqlx::query_scalar(READ).bind(resource.as_bytes());
     let fence = read.fetch_optional(&mut *connection).await?;
-    Ok(sql::compare(token, fence.ok_or(CheckError::NotRecorded)?)?)
+    Ok(sql_rules::compare(token, fence.ok_or(CheckError::NotRecorded)?)?)
 }

@@ -5,7 +5,7 @@ use sqlx::{PgConnection, Postgres, Transaction};
 
 use super::error::CheckError;
 use crate::{
-    fenced::sql::{self, CHECK},
+    fenced::{sql::CHECK, sql_rules},
     types::FencingToken,
 };
 
@@ -77,8 +77,8 @@ async fn raise_fence(
     resource: &str,
     token: FencingToken,
 ) -> Result<(), CheckError> {
-    let presented = sql::parameter(token).ok_or(CheckError::TooLarge { presented: token })?;
+    let presented = sql_rules::parameter(token).ok_or(CheckError::TooLarge { presented: token })?;
     let fence =
         sqlx::query_scalar(CHECK).bind(resource).bind(presented).fetch_optional(connection).await?;
-    Ok(sql::compare(token, fence.ok_or(CheckError::NotRecorded)?)?)
+    Ok(sql_rules::compare(token, fence.ok_or(CheckError::NotRecorded)?)?)
 }

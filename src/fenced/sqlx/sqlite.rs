@@ -4,7 +4,7 @@ use futures::FutureExt;
 use sqlx::{Sqlite, SqliteConnection, Transaction};
 
 use super::error::CheckError;
-use crate::{fenced::sql, types::FencingToken};
+use crate::{fenced::sql_rules, types::FencingToken};
 
 /// The SQL that creates the `quorumlock_fence` table. Add it to your database migrations.
 pub const MIGRATION: &str = "\
@@ -75,8 +75,8 @@ async fn raise_fence(
     resource: &str,
     token: FencingToken,
 ) -> Result<(), CheckError> {
-    let presented = sql::parameter(token).ok_or(CheckError::TooLarge { presented: token })?;
+    let presented = sql_rules::parameter(token).ok_or(CheckError::TooLarge { presented: token })?;
     let raise = sqlx::query_scalar(RAISE).bind(resource).bind(presented);
     let fence = raise.fetch_all(&mut *connection).await?.pop();
-    Ok(sql::compare(token, fence.ok_or(CheckError::NotRecorded)?)?)
+    Ok(sql_rules::compare(token, fence.ok_or(CheckError::NotRecorded)?)?)
 }

@@ -1,0 +1,25 @@
+//! The decisions that the SQL checks share.
+
+use super::StaleToken;
+use crate::types::FencingToken;
+
+/// Converts a token to a parameter, unless it is too large to store.
+pub(super) fn parameter(token: FencingToken) -> Option<i64> {
+    if token > FencingToken::MAX {
+        return None;
+    }
+    i64::try_from(token).ok()
+}
+
+/// Compares a token with the fence that the database returned for it.
+pub(super) fn compare(presented: FencingToken, fence: i64) -> Result<(), StaleToken> {
+    if FencingToken::try_from(fence) == Ok(presented) {
+        return Ok(());
+    }
+    Err(StaleToken { presented, newest: FencingToken::new(fence.unsigned_abs()) })
+}
+
+/// Returns `true` if the SQLSTATE is `serialization_failure` or `deadlock_detected`.
+pub(super) fn is_retryable(state: &str) -> bool {
+    matches!(state, "40001" | "40P01")
+}

@@ -44,3 +44,8 @@ impl fmt::Debug for Credentials {
 /// Fetches the credentials for a server address.
 pub(crate) type CredentialsCallback =
     Arc<dyn Fn(String) -> BoxFuture<'static, Result<Credentials, String>> + Send + Sync>;
+
+/// Why a client that takes its login from a sqlx pool opens no more connections.
+#[cfg(any(feature = "mysql", all(feature = "postgres", feature = "sqlx")))]
+pub(crate) const POOL_HAS_MOVED: &str = "the pool's server, database or TLS settings have changed; \
+    restore them, or shut this client down and create a new one";

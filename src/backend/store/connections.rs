@@ -33,6 +33,8 @@ const OPEN_AFTER: Duration = Duration::from_millis(250);
 const LATE_AFTER: Duration = Duration::from_secs(2);
 
 type Options<DB> = <<DB as Database>::Connection as Connection>::Options;
+/// Provides the options for each new connection.
+type OptionsSource<DB> = Box<dyn Fn() -> Result<Options<DB>, Error> + Send + Sync>;
 
 pub(super) enum Connections<DB: Database> {
     Shared(SharedPool<DB>),
@@ -49,7 +51,7 @@ pub(super) enum Urgency {
 
 /// The client limits how many connections are in use.
 pub(super) struct Private<DB: Database> {
-    options: Options<DB>,
+    options: OptionsSource<DB>,
     lookups: LookupTimer,
     /// The most recently used connection is last.
     idle: Mutex<Vec<Idle<DB>>>,
@@ -88,7 +90,10 @@ pub(super) struct Loan<'a, DB: Database> {
 
 impl<DB: Database> Connections<DB> {
     pub(super) fn private(options: Options<DB>, lookups: LookupTimer) -> Self {
-        let options = options.disable_statement_logging();
+        Self::private_from(Box::new(move || Ok(options.clone())), lookups)
+    }
+
+    pub(super) fn private_from(options: OptionsSource<DB>, lookups: LookupTimer) -> Self {
         Self::Private(Box::new(Private {
             options,
             lookups,
@@ -154,6 +159,10 @@ impl<DB: Database> Connections<DB> {
 }
 
 impl<DB: Database> Private<DB> {
+    fn options(&self) -> Result<Options<DB>, Error> {
+        (self.options)().map(ConnectOptions::disable_statement_logging)
+    }
+
     fn is_in_use(&self) -> bool {
         self.in_use.load(Ordering::SeqCst) > 0
     }
@@ -170,7 +179,7 @@ impl<DB: Database> Private<DB> {
         let mut loan = self.lend(generation);
         loan.is_new = true;
         loan.is_healthy = true;
-        let connection = self.lookups.measure_if_overdue(self.options.connect()).await?;
+        let connection = self.lookups.measure_if_overdue(self.options()?.connect()).await?;
         loan.is_healthy = false;
         Ok(Checkout::Private(connection, loan))
     }
@@ -236,9 +245,9 @@ impl<DB: Database> Private<DB> {
     }
 
     fn open_in_background(&self, generation: u64) {
-        let options = self.options.clone();
+        let options = self.options();
         self.opening.start(async move {
-            let connection = options.connect().await?;
+            let connection = options?.connect().await?;
             Ok(Idle { connection, since: Clock::System.now(), generation, is_new: true })
         });
     }

@@ -9,6 +9,8 @@ mod scheme;
 mod etcd;
 #[cfg(feature = "postgres")]
 mod postgres;
+#[cfg(all(feature = "postgres", feature = "sqlx"))]
+mod pool_settings;
 mod store;
 mod shards;
 mod start;
@@ -57,7 +59,7 @@ const DEFAULT_MAX_IN_FLIGHT: usize = 1024;
 /// | Timeouts and load | [`wait_timeout`](Self::wait_timeout), [`node_timeout`](Self::node_timeout), [`connect_timeout`](Self::connect_timeout), [`max_in_flight`](Self::max_in_flight) |
 /// | Stored keys | [`key_prefix`](Self::key_prefix), [`raw_lock_keys`](Self::raw_lock_keys), [`identity`](Self::identity), [`fence_idle_ttl`](Self::fence_idle_ttl) |
 /// | Data loss | [`new_fleet`](Self::new_fleet), [`existing_fleet`](Self::existing_fleet), [`trust_durability`](Self::trust_durability), [`allow_eviction`](Self::allow_eviction) |
-/// | Connections | [`credentials`](Self::credentials), `tls`, `listen_url`, [`serverless`](Self::serverless), [`inspect_only`](Self::inspect_only) |
+/// | Connections | [`credentials`](Self::credentials), `tls`, `listen_url`, `settings_of`, [`serverless`](Self::serverless), [`inspect_only`](Self::inspect_only) |
 /// | Threads | [`dedicated_thread`](Self::dedicated_thread), [`runtime`](Self::runtime) |
 ///
 /// The `Debug` output omits the URLs, because they may contain passwords.
@@ -107,6 +109,9 @@ pub struct LockerBuilder {
     store: Option<Box<dyn ErasedStore>>,
     #[cfg(feature = "postgres")]
     listen_url: Option<String>,
+    /// Whether the settings come from a pool that may use TLS, which this build cannot.
+    #[cfg(feature = "postgres")]
+    weakens_tls: bool,
     #[cfg(feature = "sim")]
     sim: Option<SimClient>,
 }
@@ -140,6 +145,8 @@ impl LockerBuilder {
             store: None,
             #[cfg(feature = "postgres")]
             listen_url: None,
+            #[cfg(feature = "postgres")]
+            weakens_tls: false,
             #[cfg(feature = "sim")]
             sim: None,
         }

@@ -20,6 +20,8 @@ mod cli;
 #[cfg(all(feature = "cli", feature = "rustls"))]
 mod libpq;
 mod read_only;
+#[cfg(all(feature = "sqlx", feature = "rustls"))]
+mod pool_settings;
 
 use std::time::Duration;
 

@@ -8,6 +8,7 @@ mod clock;
 mod errors;
 mod distance;
 mod batches;
+mod pool_settings;
 #[cfg(feature = "cli")]
 mod admit;
 
@@ -65,7 +66,7 @@ async fn thousand_locks_survive_a_busy_application() {
     let pool = MySqlPoolOptions::new().max_connections(1).connect(&server.url()).await.unwrap();
     let _exhausted = pool.acquire().await.unwrap();
     let locker =
-        Locker::builder().store(MySqlStore::open(&pool.connect_options())).connect().await.unwrap();
+        Locker::builder().store(MySqlStore::with_settings_of(&pool)).connect().await.unwrap();
     sql::thousand_locks_survive_a_busy_application(&locker).await;
     // The pool and this query have one connection each.
     let status = server.sql("SHOW GLOBAL STATUS LIKE 'Max_used_connections'");

@@ -16,6 +16,7 @@ mod reads;
 mod updates;
 mod limits;
 mod server;
+mod pool_settings;
 pub(crate) mod url;
 #[cfg(feature = "cli")]
 pub(crate) mod admit;
@@ -44,7 +45,7 @@ use crate::{backend::headroom, runtime::lookup_timer::LookupTimer};
 const RENEWAL_BATCHES: usize = 4;
 const MAX_POOL_CONCURRENCY: usize = 3;
 const POOL_REMEDY: &str = "from_pool renews few locks at once, so use \
-    MySqlStore::open(&pool.connect_options()) instead, hold fewer locks per client, or use a longer TTL";
+    MySqlStore::with_settings_of(&pool) instead, hold fewer locks per client, or use a longer TTL";
 
 /// Locks on MySQL or MariaDB. Requires the `mysql` feature.
 ///
@@ -104,7 +105,7 @@ const POOL_REMEDY: &str = "from_pool renews few locks at once, so use \
 /// use quorumlock::{Locker, store::MySqlStore};
 ///
 /// // Takes the pool's settings, but none of its connections.
-/// let store = MySqlStore::open(&pool.connect_options());
+/// let store = MySqlStore::with_settings_of(&pool);
 /// let locker = Locker::builder().store(store).connect().await?;
 /// # Ok(())
 /// # }
@@ -124,8 +125,7 @@ impl MySqlStore {
     /// Uses connections of its own: one while idle, and up to 17 under load. Nothing is opened before
     /// the first call.
     ///
-    /// Pass `&pool.connect_options()` to reuse the settings of the application's pool. The server
-    /// may count a connection as aborted if a call times out, the account has used up its query
+    /// The server may count a connection as aborted if a call times out, the account has used up its query
     /// limit, or the client is dropped without `shutdown`.
     #[must_use]
     pub fn open(options: &MySqlConnectOptions) -> Self {
@@ -134,10 +134,23 @@ impl MySqlStore {
         Self::new(connections, Route::Fixed(Arc::new(options.clone())), lookups)
     }
 
+    /// Like [`open`](Self::open), with the settings of the application's pool.
+    ///
+    /// Each new connection uses the pool's current login, which `MySqlPool::set_connect_options` can
+    /// rotate. If the pool's server, database or TLS settings change, new connections fail, because
+    /// other clients may still hold locks in the old database.
+    #[must_use]
+    pub fn with_settings_of(pool: &MySqlPool) -> Self {
+        let lookups = lookup_timer(&pool.connect_options());
+        let options = Box::new(pool_settings::follow(pool.clone()));
+        let connections = Connections::private_from(options, lookups.clone());
+        Self::new(connections, Route::Pool(pool.clone()), lookups)
+    }
+
     /// Uses up to half of the application's pool, on the application's runtime.
     ///
     /// Renewals then wait while the pool is exhausted or that runtime is blocked, so a busy
-    /// application can lose its locks. Prefer [`open`](Self::open).
+    /// application can lose its locks. Prefer [`with_settings_of`](Self::with_settings_of).
     ///
     /// - At most nine renewals run at once, so the client can hold far fewer locks.
     /// - A pool with one connection is used in full.

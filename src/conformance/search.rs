@@ -164,7 +164,7 @@ impl<'a, S: Store> Schedule<'a, S> {
         let prefix = random_prefix();
         let drawn = Plan::draw(seed, &[Setting::Default, Setting::WithoutRenewal]);
         let plan = Plan { ttl, length: ttl * 4, pause: ttl / 10, prefix, ..drawn };
-        let mut plan = plan.with_ledger(ttl / 100);
+        let mut plan = plan.with_ledger(ttl / 100).with_extra_recipe();
         // The disruption tests the store most, so every other schedule has it, starting with the first.
         if suite.disruption.is_some() && seed % 2 == 0 {
             let other = usize::try_from(seed / 2 % (1 << 30)).unwrap() % NETWORK_FAULTS.len();

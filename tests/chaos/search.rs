@@ -155,7 +155,7 @@ fn plan(kind: Kind, seed: u64, settings: &Settings) -> Plan {
         let drawn = Plan::draw(seed, kind.settings);
         let length = drawn.length.min(MAX_LENGTH);
         let plan = Plan { only_faults, length, has_extra_kills: true, ..drawn };
-        return plan.with_ledger(TRANSFER_PAUSE);
+        return plan.with_ledger(TRANSFER_PAUSE).with_extra_recipe();
     }
 
     // Half of the usual rate, because the slice runs in a debug build, beside other checks.

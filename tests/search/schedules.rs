@@ -45,6 +45,9 @@ fn run(seed: u64) -> Report {
         let pause = plan.pause;
         plan = plan.with_ledger(pause);
     }
+    if dice.chance(30) {
+        plan = plan.with_extra_recipe();
+    }
     plan.only_faults =
         env::var("FAULT").iter().flat_map(|list| list.split(',')).map(Into::into).collect();
     let mut runtime = tokio::runtime::Builder::new_current_thread();

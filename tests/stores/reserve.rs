@@ -116,3 +116,18 @@ async fn three_thousand_elections_lose_no_lock_at_half_speed() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn full_client_joins_the_partitions_and_warns_that_they_have_no_leader() {
+    let (_store, locker, _guards) = full_client().await;
+    let logs = crate::logs::Logs::default();
+    let _capture = logs.capture_warnings();
+    let mut lead =
+        Box::pin(locker.lead_partitions("orders", 3, async |_, _| std::future::pending().await));
+    timeout(3 * TTL, &mut lead).await.unwrap_err();
+
+    let held = locker.holders_with_prefix("orders#").await.unwrap();
+    assert!(held.len() == 2 && held.iter().all(|(name, _)| name.contains("#member-")), "{held:?}");
+    let [warning] = logs.messages().try_into().unwrap();
+    assert!(warning.contains("3 partitions have no leader"), "{warning}");
+}

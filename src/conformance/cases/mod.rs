@@ -2,6 +2,8 @@
 
 mod locks;
 mod recipes;
+mod partitions;
+mod revocation;
 mod service;
 mod admin;
 mod listing;
@@ -18,6 +20,8 @@ pub const LOAD_CASES: &[Case] = mixed_load::CASES;
 #[must_use]
 pub fn basic_cases() -> Vec<Case> {
     let modules = [
+        partitions::CASES,
+        revocation::CASES,
         locks::CASES,
         recipes::CASES,
         service::CASES,

@@ -33,7 +33,10 @@ pub(super) const CASES: &[Case] = cases![
     deposed_leader_campaigns_again,
     permits_are_limited,
     many_waiters_share_the_permits,
+    sets_of_permits_do_not_deadlock,
     readers_share_and_writers_exclude,
+    downgrade_admits_readers_but_no_writer,
+    jittered_occurrences_run_once_with_their_scheduled_time,
     acquire_all_in_opposite_orders_does_not_deadlock,
     failed_acquire_all_keeps_no_lock,
     calls_work_inside_a_spawned_task,
@@ -152,6 +155,54 @@ async fn many_waiters_share_the_permits(cx: &Context) {
         holders.set(holders.get() - 1);
     }))
     .await;
+}
+
+async fn sets_of_permits_do_not_deadlock(cx: &Context) {
+    let (a, b) = cx.long_ttl_pair().await;
+    let _single = a.permit("pool", 5).await.unwrap();
+    let held = Cell::new(1);
+    join_all([(&a, 3), (&b, 3), (&a, 2), (&b, 4)].map(async |(locker, wanted)| {
+        let permits = locker.permits("pool", 5, wanted).await.unwrap();
+        assert_eq!(permits.guards().len(), wanted);
+        held.set(held.get() + wanted);
+        assert!(held.get() <= 5, "too many holders");
+        sleep(POLL).await;
+        held.set(held.get() - wanted);
+    }))
+    .await;
+    assert!(!a.permits("pool", 5, 6).await.unwrap_err().is_retryable());
+}
+
+async fn downgrade_admits_readers_but_no_writer(cx: &Context) {
+    let (a, b) = cx.long_ttl_pair().await;
+    let writer = a.write("rw").await.unwrap();
+    let (reader, other_reader) = tokio::join!(a.downgrade(writer), b.read("rw"));
+    other_reader.unwrap().release().await.unwrap();
+
+    let mut next_writer = pin!(b.write("rw"));
+    assert_waits(&mut next_writer).await;
+    reader.unwrap().release().await.unwrap();
+    next_writer.await.unwrap().release().await.unwrap();
+}
+
+async fn jittered_occurrences_run_once_with_their_scheduled_time(cx: &Context) {
+    let (a, b) = cx.pair().await;
+    let starts = RefCell::new(Vec::new());
+    let job = async |_: &FencedGuard, at: SystemTime| {
+        at.duration_since(SystemTime::UNIX_EPOCH).map(|at| starts.borrow_mut().push(at.as_millis()))
+    };
+
+    let schedule = Schedule::every(TTL).jitter(HOUR);
+    tokio::select! {
+        result = a.schedule("job", schedule.clone(), job) => panic!("{result:?}"),
+        result = b.schedule("job", schedule, job) => panic!("{result:?}"),
+        () = eventually("two runs", async || starts.borrow().len() >= 2) => {}
+    }
+    let starts = starts.take();
+    assert!(
+        starts[0] < starts[1] && starts.iter().all(|at| at % TTL.as_millis() == 0),
+        "{starts:?}"
+    );
 }
 
 async fn readers_share_and_writers_exclude(cx: &Context) {

@@ -195,6 +195,10 @@ pub enum Event {
     },
     /// The accounts after all clients have stopped.
     Audited(Vec<Account>),
+    /// The operator begins to revoke the holder that it has found.
+    Revoking {
+        lock: String,
+    },
     /// The operator begins a job command, which ends with `Returned`.
     Commanding(Call),
     FaultBegan {

@@ -58,6 +58,12 @@ pub enum Recipe {
     Triggers,
     /// Fenced transfers between accounts. It needs a bank, so only [`Plan::with_ledger`] adds it.
     Ledger,
+    Partitions,
+    /// A contended lock whose holders an operator revokes.
+    Revocation,
+    /// `permits` beside `permit`.
+    PermitSets,
+    Downgrade,
 }
 
 impl Recipe {
@@ -77,6 +83,10 @@ impl Recipe {
         Self::Triggers,
     ];
 
+    /// The recipes that [`Plan::with_extra_recipe`] draws from. `verify` does not run them.
+    pub const EXTRA: [Self; 4] =
+        [Self::Partitions, Self::Revocation, Self::PermitSets, Self::Downgrade];
+
     /// Returns the name for which all clients contend, if the recipe has one.
     pub fn lock(self) -> Option<&'static str> {
         Some(match self {
@@ -90,6 +100,10 @@ impl Recipe {
             Self::Schedule => "scheduled",
             Self::Triggers => "triggered",
             Self::Ledger => "ledger",
+            Self::Partitions => "partitions#partition-0",
+            Self::Revocation => "revoked",
+            Self::PermitSets => "permit-sets",
+            Self::Downgrade => "downgraded",
             Self::Probe | Self::ManyLocks | Self::Once => return None,
         })
     }
@@ -167,6 +181,14 @@ impl Plan {
     pub fn with_ledger(mut self, transfer_pause: Duration) -> Self {
         self.recipes.push(Recipe::Ledger);
         Self { transfer_pause, ..self }
+    }
+
+    /// Adds one of [`Recipe::EXTRA`], which the seed determines.
+    #[must_use]
+    pub fn with_extra_recipe(mut self) -> Self {
+        let index = StdRng::seed_from_u64(!self.seed).random_range(0..Recipe::EXTRA.len());
+        self.recipes.push(Recipe::EXTRA[index]);
+        self
     }
 
     /// Returns the full name of the recipe's [contended lock](Recipe::lock).

@@ -18,14 +18,9 @@ mod workload;
 mod bank;
 #[path = "../worker.rs"]
 mod worker;
+mod current;
 
 use released::*;
-
-mod current {
-    pub(crate) fn is_ready_for(locker: &crate::Locker, _name: &str) -> bool {
-        locker.is_ready()
-    }
-}
 
 mod conformance {
     pub(crate) mod chaos {

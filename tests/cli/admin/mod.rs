@@ -8,4 +8,5 @@ mod listing;
 mod record_copying;
 mod reset;
 mod shards;
+mod revoke;
 mod verify;

@@ -53,10 +53,7 @@ fn check_entry(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
         entry.event
     {
         let text = format!("client {client} skipped its work on a name that no other call used");
-
-        // A client of version 0.1.4 can mistake its own retried attempt for another holder.
-        let excuse = facts.faults.excuse_old_version_retries(Some(client), period);
-        return Some(finding(Rule::WorkIsNotSkipped, text).unless(excuse));
+        return Some(finding(Rule::WorkIsNotSkipped, text));
     }
 
     if entry.event == Event::Ceased && should_be_running(facts, client, entry.at) {

@@ -24,7 +24,7 @@ pub enum Excuse {
     NotRecorded,
     PauseNotRead,
     ExpiringKey,
-    ReleasedClient,
+    Revoked,
     OldAcl,
 }
 
@@ -51,7 +51,7 @@ impl Excuse {
         Self::NotRecorded,
         Self::PauseNotRead,
         Self::ExpiringKey,
-        Self::ReleasedClient,
+        Self::Revoked,
         Self::OldAcl,
     ];
 
@@ -98,7 +98,7 @@ impl Excuse {
             }
             Self::PauseNotRead => jobs("A pause that no running replica has read yet is lost."),
             Self::ExpiringKey => guarantees("In these cases, a key instead expires one TTL after"),
-            Self::ReleasedClient => ("upgrading.md", "can skip its work after an outage"),
+            Self::Revoked => ("operations.md", "makes the holder's next renewal fail"),
             Self::OldAcl => ("backends/redis.md", "`force_release` and `resume` fail"),
         }
     }

@@ -2,12 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{
-    super::{
-        fault::{Effect, Fault},
-        history::{ClientId, Event, History, Micros, SECOND, micros},
-    },
-    Excuse,
+use super::super::{
+    fault::{Effect, Fault},
+    history::{ClientId, Event, History, Micros, SECOND, micros},
 };
 
 const MIN_RECONNECTION: Micros = SECOND / 2;
@@ -54,7 +51,6 @@ pub(super) struct Life {
     pub(super) ready: Micros,
     /// When it was killed or began to stop.
     pub(super) to: Micros,
-    is_old_version: bool,
 }
 
 pub(in super::super) struct Faults {
@@ -200,23 +196,6 @@ impl Faults {
             || self.outages(period).any(|span| span.affects(client))
     }
 
-    /// Whether a client of 0.1.4 retried `try_run` in the period. It does that too often, and can
-    /// mistake its own attempt for another holder. `client` selects one client, or all.
-    pub(super) fn excuse_old_version_retries(
-        &self,
-        client: Option<ClientId>,
-        period: Period,
-    ) -> Option<Excuse> {
-        let has_retried = self.lives.iter().any(|(id, life)| {
-            life.is_old_version
-                && life.from <= period.1
-                && period.0 <= life.to
-                && client.is_none_or(|client| client == *id)
-                && self.outages(period).any(|span| span.affects(*id))
-        });
-        has_retried.then_some(Excuse::ReleasedClient)
-    }
-
     /// Returns for how much of the period these faults left no quorum, with reconnections of up to `margin`.
     pub(super) fn time_without_quorum(
         &self,
@@ -287,11 +266,11 @@ fn lives(history: &History) -> BTreeMap<ClientId, Life> {
     let mut killed = BTreeSet::new();
 
     for entry in &history.entries {
-        if let Event::Started { is_released: is_old_version } = entry.event {
+        if let Event::Started { .. } = entry.event {
             // A process can record its start just after the runner has recorded its kill. Its
             // life then ends at once.
             let to = if killed.contains(&entry.client) { entry.at } else { end };
-            lives.insert(entry.client, Life { from: entry.at, ready: end, to, is_old_version });
+            lives.insert(entry.client, Life { from: entry.at, ready: end, to });
         }
 
         // The runner records a kill, so the victim is not the client of the entry.

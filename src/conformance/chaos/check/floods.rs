@@ -63,11 +63,7 @@ fn flood(facts: &Facts<'_>, outage: &Span) -> Option<Finding> {
     }
 
     let text = format!("the failing servers got {requests} requests, and the limit is {limit}");
-
-    // Clients of version 0.1.4 are known to retry too often.
-    let any_client = None;
-    let excuse = facts.faults.excuse_old_version_retries(any_client, period);
-    Some(Finding::new(Rule::BoundedRequests, period, text).unless(excuse))
+    Some(Finding::new(Rule::BoundedRequests, period, text))
 }
 
 /// Returns the period from the first sample of the servers' request counter to the last, and the
@@ -107,9 +103,11 @@ fn request_limit(
     let reads_can_succeed = !outage.fault.has(Effect::Refusal);
     if reads_can_succeed {
         per_second += plan.clients * plan.recipes.len() * POLLS_PER_SECOND;
-        if plan.recipes.contains(&Recipe::ReadWrite) {
-            one_off += plan.clients * REQUESTS_PER_WRITER;
-        }
+        let writers = plan
+            .recipes
+            .iter()
+            .filter(|recipe| matches!(recipe, Recipe::ReadWrite | Recipe::Downgrade));
+        one_off += plan.clients * writers.count() * REQUESTS_PER_WRITER;
     }
 
     let seconds = usize::try_from((to - from).div_ceil(SECOND)).ok()?;

@@ -3,7 +3,7 @@
 use super::{
     super::{
         fault::Effect,
-        history::{Micros, SECOND, micros},
+        history::{Event, Micros, SECOND, micros},
         plan::Setting,
     },
     Excuse, Facts, Finding, Hold, Rule,
@@ -34,7 +34,9 @@ fn excuse(facts: &Facts<'_>, hold: &Hold<'_>, lost: Micros) -> Option<Excuse> {
     // Only faults since the start of the last successful renewal can have prevented the next one.
     let recent = (hold.confirmed_before(lost, facts.ttl), lost);
 
-    if is_long_stall(facts, hold, recent) {
+    if was_revoked(facts, hold, lost) {
+        Some(Excuse::Revoked)
+    } else if is_long_stall(facts, hold, recent) {
         Some(Excuse::LongStall)
     } else if is_reclaim_too_slow(facts, hold, recent) {
         Some(Excuse::SlowReclaim)
@@ -49,6 +51,12 @@ fn excuse(facts: &Facts<'_>, hold: &Hold<'_>, lost: Micros) -> Option<Excuse> {
     } else {
         reclaimed_by_rival(facts, hold, recent)
     }
+}
+
+/// A revocation excuses the loss, but no overlap.
+fn was_revoked(facts: &Facts<'_>, hold: &Hold<'_>, lost: Micros) -> bool {
+    let mut during = facts.entries().filter(|entry| (hold.requested_at..=lost).contains(&entry.at));
+    during.any(|entry| matches!(&entry.event, Event::Revoking { lock } if lock == hold.lock))
 }
 
 /// Returns the excuse for a second holder that has restored its own key in a quarantine. Only one of

@@ -101,7 +101,7 @@ fn outages(history: &History) -> impl Iterator<Item = (ClientId, Micros, Micros)
 
 /// Returns the index of the recipe whose clients contend for the lock.
 fn recipe_index(history: &History, lock: &str) -> Option<usize> {
-    Recipe::ALL.into_iter().chain([Recipe::Ledger]).position(|recipe| {
+    Recipe::ALL.into_iter().chain([Recipe::Ledger]).chain(Recipe::EXTRA).position(|recipe| {
         let suffix = recipe.lock().and_then(|name| short_name(history, lock).strip_prefix(name));
         suffix.is_some_and(|suffix| suffix.is_empty() || suffix.starts_with('-'))
     })

@@ -29,6 +29,18 @@ impl<'a> Hold<'a> {
     pub(super) fn new(
         client: &'a Client,
         guard: &'a LockGuard,
+        lock: (&str, Mode),
+        token: Option<u64>,
+        since: Micros,
+    ) -> Self {
+        Self::starting_at(None, client, guard, lock, token, since)
+    }
+
+    /// Like [`new`](Self::new), for a guard that may continue an earlier one from the time `start`.
+    pub(super) fn starting_at(
+        start: Option<Micros>,
+        client: &'a Client,
+        guard: &'a LockGuard,
         (lock, mode): (&str, Mode),
         token: Option<u64>,
         since: Micros,
@@ -38,7 +50,8 @@ impl<'a> Hold<'a> {
         let id = client.next_id();
         let until = now + micros(guard.remaining());
         let lock = lock.to_owned();
-        client.append_at(now, Event::Granted { hold: id, lock, mode, token, since, until });
+        let granted = Event::Granted { hold: id, lock, mode, token, since, until };
+        client.append_at(start.unwrap_or(now), granted);
         Self { client, guard, id, until }
     }
 

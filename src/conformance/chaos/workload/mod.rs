@@ -6,6 +6,7 @@ mod spawned;
 mod client;
 mod hold;
 mod locks;
+mod extra;
 mod tickets;
 mod jobs;
 mod ledger;
@@ -178,6 +179,12 @@ fn tasks(client: &Client, recipe: Recipe) -> Vec<LocalBoxFuture<'_, ()>> {
         }
         Recipe::Triggers => vec![client.repeat(jobs::rare)],
         Recipe::Ledger => vec![ledger::run(client).boxed_local()],
+        Recipe::Partitions => vec![client.repeat(extra::partitions)],
+        Recipe::Revocation => {
+            vec![client.repeat(extra::hold_revocable), client.repeat(extra::revoke)]
+        }
+        Recipe::PermitSets => vec![client.repeat(extra::permits)],
+        Recipe::Downgrade => vec![client.repeat(extra::downgrade)],
     }
 }
 

@@ -14,6 +14,9 @@ use super::{
 };
 use crate::{Holder, JobError};
 
+/// The previous release has no `Holder::is_revoked`.
+const REVOKED: &str = "revoked lock";
+
 pub(super) async fn pause_and_resume(client: &Client) {
     let name = client.plan().lock(Recipe::Schedule);
     let ttl = client.plan().ttl;
@@ -106,8 +109,8 @@ pub(super) async fn clean_up(client: &Client) {
     client.append(Event::Leftovers { locks: leftovers });
 }
 
-/// Lists the schedule's locks up to ten times, until only detached ones remain, and returns the last
-/// listing. Each listing replaces `leftovers` with the names of the locks that are not detached.
+/// Lists the schedule's locks up to ten times, until only detached and revoked ones remain, and returns the last
+/// listing. Each listing replaces `leftovers` with the names of the other locks.
 ///
 /// Some backends need this time, because they undo cancelled calls in the background without
 /// counting them as pending.
@@ -116,7 +119,9 @@ async fn wait_for_releases(client: &Client, leftovers: &mut Vec<String>) -> Vec<
     let mut holders = Vec::new();
     for _ in 0..10 {
         holders = client.locker.holders_with_prefix(&plan.prefix).await.unwrap_or_default();
-        let held = holders.iter().filter(|(_, holder)| !holder.is_detached());
+        let held = holders
+            .iter()
+            .filter(|(_, holder)| !holder.is_detached() && holder.identity() != REVOKED);
         *leftovers = held.map(|(name, _)| name.clone()).collect();
         if leftovers.is_empty() {
             break;

@@ -3,3 +3,4 @@
 mod force_release;
 mod holders;
 mod nodes;
+mod revoke;

@@ -5,3 +5,5 @@ mod multi;
 mod read_write;
 mod semaphore;
 mod semaphore_load;
+mod permits;
+mod downgrade;

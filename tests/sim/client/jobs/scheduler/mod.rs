@@ -7,6 +7,7 @@ mod lost_pauses;
 mod removal;
 mod polling;
 mod soak;
+mod jitter;
 
 use std::{
     convert::Infallible,

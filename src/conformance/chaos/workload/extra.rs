@@ -1,0 +1,97 @@
+//! The steps of [`Recipe::EXTRA`]. A client of the previous release contends for the same locks.
+
+use futures::future::join_all;
+use tokio::time::timeout;
+
+use super::{
+    super::{
+        current,
+        history::{Call, Event, Mode, Outcome},
+        plan::Recipe,
+    },
+    client::Client,
+    hold::{Hold, keep_and_end},
+};
+use crate::FencedGuard;
+
+const PARTITIONS: usize = 4;
+const PERMITS: usize = 3;
+
+/// Joins the replicas for a while.
+pub(super) async fn partitions(client: &Client) {
+    let name = format!("{}partitions", client.plan().prefix);
+    let ttl = client.plan().ttl;
+    let since = client.now();
+    let term = async |guard: &FencedGuard| {
+        Hold::fenced(client, guard, since).keep_with_work(client.dice.up_to(ttl * 4)).await;
+    };
+
+    let lead = current::lead_partitions(&client.locker, &name, PARTITIONS, term);
+    let for_a_while = async { timeout(client.dice.up_to(ttl * 6), lead).await.unwrap_or(Ok(())) };
+    client.call(Call::Acquire(Recipe::Partitions), for_a_while).await.ok();
+}
+
+pub(super) async fn hold_revocable(client: &Client) {
+    let name = client.plan().lock(Recipe::Revocation);
+    let since = client.now();
+    let locker = client.waiter();
+    let acquire = locker.acquire_fenced(&name);
+    if let Ok(guard) = client.call(Call::Acquire(Recipe::Revocation), acquire).await {
+        let token = Some(guard.token().get());
+        let duration = client.dice.up_to(client.plan().ttl);
+        keep_and_end(client, guard.into(), (&name, Mode::Exclusive), (token, since), duration)
+            .await;
+    }
+}
+
+pub(super) async fn revoke(client: &Client) {
+    let name = client.plan().lock(Recipe::Revocation);
+    client.idle(client.dice.up_to(client.plan().ttl * 3)).await;
+    if client.role.is_released || client.is_recovering() {
+        return;
+    }
+    if let Ok(Some(holder)) = client.locker.holder(&name).await {
+        client.append(Event::Revoking { lock: name.clone() });
+        current::revoke(&client.locker, &name, &holder).await;
+    }
+}
+
+pub(super) async fn permits(client: &Client) {
+    let name = client.plan().lock(Recipe::PermitSets);
+    let lock = (&*name, Mode::Permit(PERMITS));
+    let call = Call::Acquire(Recipe::PermitSets);
+    let since = client.now();
+    let locker = client.waiter();
+    let duration = client.hold_time();
+
+    let wanted = 1 + client.dice.below(PERMITS);
+    if wanted == 1 || client.role.is_released {
+        if let Ok(guard) = client.call(call, locker.permit(&name, PERMITS)).await {
+            keep_and_end(client, guard, lock, (None, since), duration).await;
+        }
+    } else if let Ok(all) =
+        client.call(call, current::permits(&locker, &name, PERMITS, wanted)).await
+    {
+        let holds = all.guards().iter().map(|guard| Hold::new(client, guard, lock, None, since));
+        join_all(holds.map(async |mut hold| hold.keep(duration).await)).await;
+    }
+}
+
+pub(super) async fn downgrade(client: &Client) {
+    let name = client.plan().lock(Recipe::Downgrade);
+    let call = Call::Acquire(Recipe::Downgrade);
+    let since = client.now();
+    let Ok(writer) = client.call(call, client.waiter().write(&name)).await else { return };
+    let token = Some(writer.token().get());
+    Hold::new(client, &writer, (&name, Mode::Exclusive), token, since)
+        .keep(client.hold_time())
+        .await;
+
+    // The reader's hold starts with the call, so that a writer in between is an overlap.
+    let called = Some(client.now());
+    let downgrade = async { current::downgrade(&client.locker, writer).await.ok_or(Outcome::Lost) };
+    if let Ok(reader) = client.call(call, downgrade).await {
+        let mut hold = Hold::starting_at(called, client, &reader, (&name, Mode::Read), None, since);
+        hold.keep(client.hold_time()).await;
+    }
+}

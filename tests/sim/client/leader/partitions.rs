@@ -1,0 +1,211 @@
+//! Replicas that share partitions.
+
+use std::{
+    future::pending,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use quorumlock::{
+    AcquireError, LeadError, LockOptions, Locker, PartitionGuard,
+    sim::{SimClient, SimCluster},
+    store::MemoryStore,
+};
+use tokio::{
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    fixture::{DEFAULT_TTL, connect, one_client, process},
+    logs::Logs,
+    support::timing::{MINUTE, SECS},
+};
+
+const MOVE_TIME: Duration = Duration::from_secs(15);
+
+/// A replica whose work ignores the signal to stop.
+struct Replica {
+    /// The token of each term that has started.
+    terms: Arc<Mutex<Vec<CancellationToken>>>,
+    task: JoinHandle<LeadError>,
+}
+
+impl Replica {
+    fn start(locker: Locker, count: usize) -> Self {
+        let terms = Arc::new(Mutex::new(Vec::new()));
+        let started = Arc::clone(&terms);
+        let task = tokio::spawn(async move {
+            let lead = locker.lead_partitions("orders", count, async |term, _| {
+                started.lock().unwrap().push(term.cancellation_token());
+                pending().await
+            });
+            lead.await.unwrap_err()
+        });
+        Self { terms, task }
+    }
+
+    fn share(&self) -> usize {
+        self.terms.lock().unwrap().iter().filter(|term| !term.is_cancelled()).count()
+    }
+}
+
+fn starts(replicas: &[Replica]) -> usize {
+    replicas.iter().map(|replica| replica.terms.lock().unwrap().len()).sum()
+}
+
+#[track_caller]
+fn assert_even(replicas: &[Replica], count: usize) {
+    let shares: Vec<_> = replicas.iter().map(Replica::share).collect();
+    assert_eq!(shares.iter().sum::<usize>(), count, "{shares:?}");
+    assert!(shares.iter().max().unwrap() - shares.iter().min().unwrap() <= 1, "{shares:?}");
+}
+
+/// Starts a replica that stops with its process.
+async fn interruptible(cluster: &SimCluster) -> SimClient {
+    let (process, locker) = process(cluster).await;
+    let own = process.clone();
+    tokio::spawn(async move {
+        own.run(locker.lead_partitions("orders", 12, async |_, _| pending().await)).await
+    });
+    process
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_necessary_partitions_move() {
+    let cluster = SimCluster::new(1);
+    let mut replicas = Vec::new();
+    for members in 1..=7 {
+        let before = starts(&replicas);
+        replicas.push(Replica::start(connect(&cluster).await, 12));
+        sleep(MOVE_TIME).await;
+        assert_even(&replicas, 12);
+        assert_eq!(starts(&replicas) - before, 12 / members);
+    }
+
+    for index in [3, 0, 4, 1] {
+        let leaving = replicas.remove(index);
+        let expected = starts(&replicas) + leaving.share();
+        leaving.task.abort();
+        sleep(MOVE_TIME).await;
+        assert_even(&replicas, 12);
+        assert_eq!(starts(&replicas), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn partitions_of_a_crashed_replica_move_after_its_ttl() {
+    let cluster = SimCluster::new(3);
+    let victim = interruptible(&cluster).await;
+    let replicas =
+        [connect(&cluster).await, connect(&cluster).await].map(|locker| Replica::start(locker, 12));
+    sleep(MOVE_TIME).await;
+    assert_even(&replicas, 8);
+
+    victim.kill();
+    sleep(DEFAULT_TTL + MOVE_TIME).await;
+    assert_even(&replicas, 12);
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_that_takes_nothing_leaves_no_work_undone_and_later_gets_its_share() {
+    let (cluster, locker) = one_client(1).await;
+    let replicas = [Replica::start(locker, 12)];
+    sleep(SECS(1)).await;
+
+    // While its future is not polled, this replica only renews its membership.
+    let locker = connect(&cluster).await;
+    let mut idle = Box::pin(locker.lead_partitions("orders", 12, async |_, _| pending().await));
+    timeout(SECS(1), &mut idle).await.unwrap_err();
+    sleep(MOVE_TIME + DEFAULT_TTL).await;
+    assert_eq!((replicas[0].share(), starts(&replicas)), (12, 18));
+    sleep(MINUTE).await;
+    assert_eq!((replicas[0].share(), starts(&replicas)), (12, 18));
+
+    timeout(MINUTE, &mut idle).await.unwrap_err();
+    assert_eq!((replicas[0].share(), starts(&replicas)), (6, 18));
+}
+
+#[tokio::test(start_paused = true)]
+async fn moving_work_keeps_its_lock_while_it_finishes() {
+    let (cluster, locker) = one_client(1).await;
+    let finished = Mutex::new(0);
+    let work = async |term: &PartitionGuard, _| {
+        term.stop_requested().await;
+        sleep(SECS(4)).await;
+        *finished.lock().unwrap() += usize::from(term.is_stop_requested() && !term.is_lost());
+    };
+    let mut first = Box::pin(locker.lead_partitions("orders", 4, work));
+    timeout(SECS(1), &mut first).await.unwrap_err();
+
+    let second = Replica::start(connect(&cluster).await, 4);
+    timeout(MOVE_TIME, &mut first).await.unwrap_err();
+    assert_eq!((*finished.lock().unwrap(), second.share()), (2, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_that_returns_or_panics_restarts_without_a_busy_loop() {
+    let (_cluster, locker) = one_client(1).await;
+    let starts = Mutex::new([0; 3]);
+    let work = async |_: &PartitionGuard, partition: usize| {
+        starts.lock().unwrap()[partition] += 1;
+        match partition {
+            0 => {}
+            1 => panic!("a bad message"),
+            _ => pending().await,
+        }
+    };
+    timeout(SECS(9), locker.lead_partitions("orders", 3, work)).await.unwrap_err();
+    assert_eq!(*starts.lock().unwrap(), [5, 5, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn replicas_with_different_counts_warn_once_and_cover_the_larger() {
+    let logs = Logs::default();
+    let _capture = logs.capture_warnings();
+    let warnings = || logs.messages().concat().matches("different number of partitions").count();
+    let (_cluster, locker) = one_client(1).await;
+
+    let mut replicas = vec![Replica::start(locker.clone(), 4), Replica::start(locker.clone(), 4)];
+    sleep(MINUTE).await;
+    assert_eq!(warnings(), 0);
+
+    replicas.push(Replica::start(locker, 8));
+    sleep(5 * MINUTE).await;
+    assert_eq!(warnings(), 3);
+    assert_eq!(replicas.iter().map(Replica::share).sum::<usize>(), 8);
+}
+
+#[tokio::test(start_paused = true)]
+async fn largest_group_is_even_and_a_further_replica_stands_by() {
+    let logs = Logs::default();
+    let _capture = logs.capture_warnings();
+    let locker = Locker::builder().store(MemoryStore::new()).connect().await.unwrap();
+    let replicas: Vec<_> = (0..64).map(|_| Replica::start(locker.clone(), 1_024)).collect();
+    sleep(SECS(1)).await;
+    let further = Replica::start(locker, 1_024);
+    sleep(MOVE_TIME).await;
+
+    assert_even(&replicas, 1_024);
+    assert_eq!(further.share(), 0);
+    assert!(logs.messages().concat().contains("standing by"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn bad_counts_a_timeout_and_a_shutdown_end_the_call() {
+    let (cluster, locker) = one_client(1).await;
+    for count in [0, 1_025] {
+        let error = Replica::start(locker.clone(), count).task.await.unwrap();
+        assert!(error.to_string().contains("number of partitions"), "{error}");
+    }
+
+    cluster.crash(0);
+    let patient = Replica::start(locker.clone(), 2);
+    let impatient = locker.with_options(LockOptions::new().wait_timeout(MINUTE));
+    let error = Replica::start(impatient, 2).task.await.unwrap();
+    assert!(matches!(error, LeadError::Acquire(AcquireError::NoQuorum(_))), "{error}");
+
+    locker.shutdown().await;
+    assert_eq!(patient.task.await.unwrap(), AcquireError::ShutDown.into());
+}

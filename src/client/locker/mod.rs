@@ -105,6 +105,8 @@ pub(crate) const JOB_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// # }
 /// ```
 ///
+#[doc = include_str!("recipes.md")]
+///
 #[doc = include_str!("reference.md")]
 #[derive(Clone)]
 #[doc(alias = "Redlock")]

@@ -1,5 +1,7 @@
 //! `revoke`, and the selection of locks that it shares with `free`.
 
+use std::process::Stdio;
+
 use crate::*;
 
 const KEY: &str = "quorumlock:lock:job";

@@ -16,14 +16,25 @@ fn renewed_until(nodes: usize, last_ms: u64) -> Script {
 }
 
 #[test]
-fn released_client_is_excused_only_for_its_known_faults() {
+fn released_client_has_no_excuse() {
     let mixed = script(1).at(0, 3, Event::Started { is_released: true });
     mixed.clone().grant(1_000, A).grant(2_000, (3, 0)).violates(&[Rule::Exclusion]);
     mixed.clone().grant(1_000, (3, 0)).end(2_000, (3, 0), true).violates(&[Rule::HolderSurvives]);
 
     let skipped = mixed.returned(2_000, 3, Call::TryRunAlone, Outcome::Contended);
     skipped.violates(&[Rule::WorkIsNotSkipped]);
-    skipped.fault((1_000, 1_500), &[0], &[Stall]).violates(&[]);
+    skipped.fault((1_000, 1_500), &[0], &[Stall]).violates(&[Rule::WorkIsNotSkipped]);
+}
+
+#[test]
+fn revocation_excuses_the_loss_of_its_lock_but_no_overlap() {
+    let revoked = |ms, lock: &str| {
+        script(1).grant(1_000, A).at(ms, 2, Event::Revoking { lock: lock.to_owned() })
+    };
+    revoked(2_000, "x").end(4_000, A, true).violates(&[]);
+    revoked(2_000, "x").grant(3_000, B).violates(&[Rule::Exclusion]);
+    revoked(2_000, "other").end(4_000, A, true).violates(&[Rule::HolderSurvives]);
+    revoked(500, "x").end(4_000, A, true).violates(&[Rule::HolderSurvives]);
 }
 
 #[test]

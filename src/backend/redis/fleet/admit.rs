@@ -21,7 +21,7 @@ use crate::{
         redis::{
             admission::by_operator::AdmitCommand,
             protocol::{Marker, Node, admin::Admin},
-            safety::admission::{At, Fleet, FleetView, Observation},
+            safety::admission::{At, Fleet, FleetView, Layout, Observation},
             transport::reply::is_transient,
         },
     },
@@ -235,7 +235,10 @@ impl<N: Node + Admin> Nodes<N> {
     async fn inspect(&self, servers: &Servers<'_, N>) -> Result<(FleetView, At), AdmitError> {
         let now = self.clock.now();
         let unix_ms = self.clock.unix_ms();
-        let mut view = FleetView { nodes: vec![None; self.all.len()], ..FleetView::default() };
+        // Each shard is admitted on its own, so it does not wait for shard 0.
+        let layout = Layout::Unavailable;
+        let mut view =
+            FleetView { nodes: vec![None; self.all.len()], layout, ..FleetView::default() };
 
         let infos = join_all(servers.iter().map(|(_, server)| server.inspect())).await;
         for ((index, _), info) in servers.iter().zip(infos) {

@@ -97,6 +97,10 @@ async fn level_9() {
         locker.read(NAME),
         locker.write(NAME),
         locker.resume(any()),
+        locker.permits(NAME, 2, 2),
+        locker.downgrade(any()),
+        locker.revoke(NAME, any()),
+        locker.lead_partitions(NAME, 2, async |term, _| term.stop_requested().await),
     }
 
     // Guards.

@@ -146,13 +146,13 @@ impl Discovery {
             running: (0..markers.len()).collect(),
         };
         let shared = Arc::new(Shared { querier, state: Mutex::new(state), replied: Notify::new() });
-        let queries = Arc::default();
+        let in_flight = Arc::default();
 
         let shards = markers.into_iter().enumerate().map(|(shard, marker)| Self {
             marker,
             shard,
             shared: Arc::clone(&shared),
-            queries: Arc::clone(&queries),
+            queries: Arc::clone(&in_flight),
         });
         shards.collect()
     }

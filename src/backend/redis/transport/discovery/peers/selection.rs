@@ -71,8 +71,8 @@ impl Peers {
         let mut chosen: Vec<_> = voters.into_values().take(count).collect();
 
         let reports = chosen.iter().filter_map(|(_, peer)| peer.report());
-        let votes = reports.filter(|report| report.is_voter(shard)).count();
-        if votes < evidence.quorum() || evidence.masters() == 1 {
+        let eligible = reports.filter(|report| report.is_voter(shard)).count();
+        if eligible < evidence.quorum() || evidence.masters() == 1 {
             chosen.extend(self.responsive_replicas(&evidence));
         }
         chosen

@@ -108,9 +108,9 @@ fn refresh_covers_the_replica_and_two_other_nodes_in_turn() {
 fn refresh_starts_with_a_node_that_has_failed() {
     let mut client = Client::new(12, &[1], 0);
     let round = client.peers.begin_round();
-    client.peers.record(&at(REPLICA + 12), round, Err("down".to_owned()));
+    client.peers.record(&at(12), round, Err("down".to_owned()));
     client.now += REFRESH;
-    assert!(client.query(Scope::Minimal).1.contains(&(REPLICA + 12)));
+    assert!(client.query(Scope::Minimal).1.contains(&12));
 }
 
 #[test]

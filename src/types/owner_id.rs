@@ -93,10 +93,9 @@ impl OwnerId {
 
     /// Encodes the ID as hexadecimal. Avoids `fmt` because this runs for every request and reply.
     pub(crate) fn text(self) -> OwnerText {
-        let digit = |half: u8| half.wrapping_add(if half < 10 { b'0' } else { b'a' - 10 });
         let mut text = [0; 32];
         for (digits, byte) in text.chunks_exact_mut(2).zip(self.0.to_be_bytes()) {
-            digits.copy_from_slice(&[digit(byte >> 4), digit(byte & 15)]);
+            digits.copy_from_slice(&hex_digits(byte));
         }
         OwnerText(text)
     }
@@ -108,6 +107,21 @@ impl OwnerId {
         }
         u128::from_str_radix(text, 16).ok().map(Self)
     }
+}
+
+#[expect(clippy::indexing_slicing, reason = "the table has an entry for each byte")]
+fn hex_digits(byte: u8) -> [u8; 2] {
+    static PAIRS: [[u8; 2]; 256] = {
+        let digits = b"0123456789abcdef";
+        let mut pairs = [[0; 2]; 256];
+        let mut byte = 0;
+        while byte < pairs.len() {
+            pairs[byte] = [digits[byte / 16], digits[byte % 16]];
+            byte += 1;
+        }
+        pairs
+    };
+    PAIRS[usize::from(byte)]
 }
 
 /// Formats the full ID as 32 hexadecimal digits. On Redis, the lock's value starts with them.

@@ -341,8 +341,7 @@ impl LockGuard {
     ///
     /// Cancel safe: the release continues in the background.
     pub async fn release(self) -> Result<(), ReleaseError> {
-        let hold = self.span.as_deref().and_then(Span::id);
-        let span = tracing::debug_span!(parent: hold, "release", lock = self.resource());
+        let span = spans::release(self.resource(), self.span.as_deref());
         self.lease.loss().end_guard();
 
         let mut result = if is_in_runtime() {

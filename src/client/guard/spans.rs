@@ -1,6 +1,6 @@
-//! The `acquire` and `hold` spans, which record their outcome for tracing backends.
+//! The spans of a lock. `acquire` and `hold` record their outcome for tracing backends.
 
-use tracing::{Span, field::Empty};
+use tracing::{Level, Span, field::Empty, level_filters::LevelFilter};
 
 use crate::{
     backend::metrics::Reason,
@@ -10,6 +10,11 @@ use crate::{
 /// The field from which `tracing-opentelemetry` takes a span's status.
 const STATUS: &str = "otel.status_code";
 
+/// If any crate enables tracing's `log` feature, even a disabled span has a cost at each poll.
+fn if_enabled(create: impl FnOnce() -> Span) -> Span {
+    if LevelFilter::current() >= Level::DEBUG { create() } else { Span::none() }
+}
+
 /// Records the outcome `cancelled` if it is dropped before it has ended.
 pub(in crate::client) struct AcquireSpan {
     pub(in crate::client) span: Span,
@@ -18,13 +23,15 @@ pub(in crate::client) struct AcquireSpan {
 
 impl AcquireSpan {
     pub(in crate::client) fn new(lock: &str) -> Self {
-        let span = tracing::debug_span!(
-            "acquire",
-            lock,
-            outcome = Empty,
-            token = Empty,
-            otel.status_code = Empty
-        );
+        let span = if_enabled(|| {
+            tracing::debug_span!(
+                "acquire",
+                lock,
+                outcome = Empty,
+                token = Empty,
+                otel.status_code = Empty
+            )
+        });
         Self { span, outcome: "cancelled" }
     }
 
@@ -54,7 +61,13 @@ impl Drop for AcquireSpan {
 
 /// Returns the span that covers a guard's lifetime.
 pub(super) fn hold(lock: &str) -> Span {
-    tracing::debug_span!("hold", lock, outcome = Empty, token = Empty, otel.status_code = Empty)
+    if_enabled(|| {
+        tracing::debug_span!("hold", lock, outcome = Empty, token = Empty, otel.status_code = Empty)
+    })
+}
+
+pub(super) fn release(lock: &str, hold: Option<&Span>) -> Span {
+    if_enabled(|| tracing::debug_span!(parent: hold.and_then(Span::id), "release", lock))
 }
 
 pub(super) fn end_hold(span: &Span, token: Option<FencingToken>, loss: Option<Reason>) {

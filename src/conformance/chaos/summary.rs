@@ -12,7 +12,7 @@ use super::{
 };
 
 /// The outcomes that a long search must reach, as named in [`Summary::outcomes`].
-const EXPECTED: [&str; 32] = [
+const EXPECTED: [&str; 36] = [
     "Probe ok",
     "Probe unavailable",
     "Run ok",
@@ -32,6 +32,10 @@ const EXPECTED: [&str; 32] = [
     "Tickets contended",
     "Once ok",
     "Once unchanged",
+    "Partitions ok",
+    "Revocation ok",
+    "PermitSets ok",
+    "Downgrade ok",
     "Extend ok",
     "Release ok",
     "Detach ok",

@@ -96,6 +96,10 @@ impl Outbox {
 /// Sorts the operations by kind, so that the server can handle each kind at once. The operations on
 /// each lock keep their order.
 fn grouped(mut batch: Vec<Queued>) -> Vec<Queued> {
+    if batch.is_sorted_by_key(Queued::kind) {
+        return batch;
+    }
+
     let mut rest: &mut [Queued] = &mut batch;
     while !rest.is_empty() {
         // A segment ends before the first operation that could overtake one on the same lock.

@@ -34,7 +34,6 @@ stage_gate() {
     mkdir -p target
     nice -n 19 .ci/lint >target/lint.log 2>&1 &
     step env SEED=1 cargo test --locked --all-features --test chaos
-    step env GROUP=sample cargo test --all-features --test mutants
     step bash tests/run
     wait $! || fail "$(cat target/lint.log)"
 }

@@ -80,7 +80,10 @@ fn assert_contains(text: &str, parts: &[&str]) {
 fn complete_machine_runs_everything() {
     let text = Machine::without(&[]).run(&[], &[("CI", "true")], 0);
     assert_contains(text.lines().next().unwrap(), &["minutes on two cores"]);
-    assert_contains(&text, &["nothing to install", "--all-features --no-fail-fast\n", "--doc"]);
+    assert_contains(
+        &text,
+        &["nothing to install", "--all-features --tests --no-fail-fast\n", "--doc"],
+    );
     assert!(text.ends_with("PASSED: all tests\n"), "{text}");
 }
 

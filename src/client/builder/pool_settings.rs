@@ -19,6 +19,7 @@ impl LockerBuilder {
     /// one uses the pool's current user and password, which `PgPool::set_connect_options` can rotate.
     /// If the pool's server, database or TLS settings change, new connections fail, because other
     /// clients may still hold locks in the old database. The pool's `after_connect` hook does not run.
+    /// As in libpq, `sslrootcert` replaces the system's root certificates instead of adding to them.
     ///
     /// This replaces [`urls`](Self::urls) and [`credentials`](Self::credentials).
     /// [`connect`](Self::connect) fails if the pool has a parameter that this crate does not know.

@@ -87,6 +87,10 @@ fn fleet_admit_covers_every_shard_and_fleet_reset_is_refused() {
     succeed(&url, &["fleet", "admit", "--yes"]);
     assert_eq!(long_ttls(), 0);
 
+    cluster.servers()[2].ok(&["FLUSHALL"]);
+    let prompt = run(&url, &["fleet", "admit"]);
+    assert!(text(&prompt.stderr).contains("shard 2"), "{prompt:?}");
+
     for url in [url, cluster.url()] {
         let reset = run(&url, &["fleet", "reset", "--yes", "--from", &url]);
         assert!(!reset.status.success(), "{reset:?}");

@@ -14,6 +14,9 @@ use crate::{
     types::NodeFailure,
 };
 
+const EMPTY: &str =
+    "it is empty; connect a client, and repeat this command if it is then quarantined";
+
 /// Checks the shards without writing to them. `ttl` is the longest TTL that is still in use.
 pub(crate) async fn prepare(
     shards: Vec<(RedisNode, Fleet)>,
@@ -25,16 +28,23 @@ pub(crate) async fn prepare(
     let mut unreachable = Vec::new();
     let mut plans = Vec::new();
     for ((node, fleet), connected) in shards.into_iter().zip(connections) {
+        let name = node.name().clone();
         match connected {
             Err(NodeFailure::Unreachable { cause }) if is_any_reachable => {
-                unreachable.push((node.name().clone(), cause));
+                unreachable.push((name, cause));
             }
             _ => {
                 let plan =
                     admit::prepare(vec![node], fleet, ttl, Clock::System, RandomSource::System);
-                plans.push(plan.await?);
+                match plan.await {
+                    Err(AdmitError::NoFleet) => unreachable.push((name, EMPTY.to_owned())),
+                    plan => plans.push(plan?),
+                }
             }
         }
+    }
+    if plans.is_empty() {
+        return Err(AdmitError::NoFleet);
     }
 
     let wait = plans.iter().map(FleetAdmission::wait).max().unwrap_or_default();

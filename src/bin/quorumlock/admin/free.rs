@@ -1,9 +1,10 @@
 //! `quorumlock free`: forces the release of locks.
 
+use futures::{StreamExt, stream};
 use quorumlock::{Holder, Locker};
 
 use super::{
-    selection::{Prompt, conclude, confirmed, note_failed_nodes},
+    selection::{CONCURRENCY, Prompt, conclude, confirmed, note_failed_nodes},
     who::failure,
 };
 use crate::{
@@ -30,11 +31,9 @@ pub(crate) async fn free(fleet: &Fleet, selection: Selection) -> Result<End, Fai
         return Ok(End::Exited(1));
     }
 
-    let mut failures = Vec::new();
-    for (name, holder) in &held {
-        failures.extend(release(&locker, name, holder, &selection).await.err());
-    }
-    conclude(failures)
+    let releases = held.iter().map(|(name, holder)| release(&locker, name, holder, &selection));
+    let results: Vec<_> = stream::iter(releases).buffered(CONCURRENCY).collect().await;
+    conclude(results.into_iter().filter_map(Result::err).collect())
 }
 
 async fn release(

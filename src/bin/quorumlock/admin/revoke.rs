@@ -2,11 +2,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use futures::{StreamExt, stream};
 use quorumlock::{Holder, Locker};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    selection::{Prompt, conclude, confirmed, note_failed_nodes},
+    selection::{CONCURRENCY, Prompt, conclude, confirmed, note_failed_nodes},
     who::failure,
 };
 use crate::{
@@ -37,17 +38,13 @@ pub(crate) async fn revoke(fleet: &Fleet, selection: Selection) -> Result<End, F
 
     let mut pending = Vec::new();
     let mut failures = Vec::new();
-    for (name, holder) in held {
-        if !holder.is_revoked() {
-            match locker.revoke(&name, &holder).await {
-                Ok(nodes) => note_failed_nodes(&nodes),
-                Err(error) => {
-                    failures.push(failure(&format!("revoke {}", printable(&name)), &error));
-                    continue;
-                }
-            }
+    let calls = held.into_iter().map(|(name, holder)| Revocation::begin(&locker, name, holder));
+    let mut results = stream::iter(calls).buffered(CONCURRENCY);
+    while let Some(result) = results.next().await {
+        match result {
+            Ok(revocation) => pending.push(revocation),
+            Err(failure) => failures.push(failure),
         }
-        pending.push(Revocation { name, expires: holder.remaining(), holder });
     }
 
     if let Some(longest) = pending.iter().map(|revocation| revocation.expires).max() {
@@ -64,6 +61,8 @@ struct Revocation {
     holder: Holder,
     /// When the holder's validity ends at the latest, from the start of the wait.
     expires: Duration,
+    /// Whether this command found the acquisition, as opposed to only waiting for its end.
+    has_revoked: bool,
 }
 
 enum Progress {
@@ -73,6 +72,26 @@ enum Progress {
 }
 
 impl Revocation {
+    async fn begin(locker: &Locker, name: String, holder: Holder) -> Result<Self, Failure> {
+        let mut has_revoked = false;
+        if !holder.is_revoked() {
+            let nodes = locker.revoke(&name, &holder).await;
+            let nodes =
+                nodes.map_err(|error| failure(&format!("revoke {}", printable(&name)), &error))?;
+            note_failed_nodes(&nodes);
+            has_revoked = nodes.done() > 0;
+        }
+        Ok(Self { name, expires: holder.remaining(), holder, has_revoked })
+    }
+
+    fn print_end(&self) {
+        if self.has_revoked {
+            write(format!("revoked {}\n", self.describe()));
+        } else {
+            write(format!("the listed acquisition of {} has ended\n", printable(&self.name)));
+        }
+    }
+
     fn observe(&mut self, current: Option<&Holder>, elapsed: Duration) -> Progress {
         match current {
             Some(current) if current.is_revoked() => {
@@ -112,7 +131,7 @@ async fn wait_until_gone(
             for mut revocation in std::mem::take(&mut pending) {
                 match revocation.observe(current.get(&revocation.name), elapsed) {
                     Progress::Pending => pending.push(revocation),
-                    Progress::Gone => write(format!("revoked {}\n", revocation.describe())),
+                    Progress::Gone => revocation.print_end(),
                     Progress::Survived => failures.push(revocation.failed(
                         "the holder has kept it, as it can after a server restart; repeat this command",
                     )),

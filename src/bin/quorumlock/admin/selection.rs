@@ -14,6 +14,9 @@ use crate::{
     },
 };
 
+/// How many locks are changed at once. Each can wait for a node that hangs.
+pub(super) const CONCURRENCY: usize = 32;
+
 /// The words with which a subcommand prompts.
 pub(super) struct Prompt {
     pub(super) verb: &'static str,

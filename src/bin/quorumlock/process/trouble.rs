@@ -49,7 +49,7 @@ impl Trouble {
         };
         if self.is_gone {
             format!(
-                "was lost: the servers no longer have it{nodes}; unless an operator freed it, run \"quorumlock doctor\""
+                "was lost: the servers no longer have it{nodes}; unless an operator freed or revoked it, run \"quorumlock doctor\""
             )
         } else if ttl < SHORT_TTL {
             format!("was not renewed in time{nodes}: its TTL is only {ttl:?}; raise --ttl")

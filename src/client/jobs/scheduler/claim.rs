@@ -136,7 +136,12 @@ impl Scheduler<'_> {
 
         // 2. Decide whether the occurrence should start. An occurrence is ignored if it was due
         //    before the schedule was first registered, or before the job was last resumed.
-        let earliest = first_seen_at.max(self.resumed_at(records.pause, now).await);
+        let mut resumed_at = self.resumed_at(records.pause, now).await;
+        if resumed_at <= self.schedule.start_of(occurrence) {
+            // A pause that ends within the jitter has not delayed the occurrence.
+            resumed_at = resumed_at.min(at);
+        }
+        let earliest = first_seen_at.max(resumed_at);
         let decision = self.decide_occurrence(&records, occurrence, earliest, now);
         let Records { mut history, trigger, .. } = records;
 

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     membership::{MAX_MEMBERS, Membership},
-    plan::Planner,
+    plan::{INTERVAL, Planner},
     term::PartitionGuard,
 };
 use crate::{
@@ -22,7 +22,6 @@ use crate::{
 
 const MAX_PARTITIONS: usize = 1_024;
 const LONGEST_SUFFIX: &str = "#member-64-of-1024";
-const INTERVAL: Duration = Duration::from_secs(2);
 /// Within this time, every other replica has read the locks and acted on them.
 const REACTION_TIME: Duration = Duration::from_secs(4);
 
@@ -94,6 +93,7 @@ impl Balancer {
         let wait = locker.context.defaults.election_wait;
         let mut join_by = locker.clock.now().plus(wait);
         loop {
+            let was_member = self.membership.has_joined();
             let joined = self.membership.join().await;
             match &joined {
                 Ok(()) => join_by = locker.clock.now().plus(wait),
@@ -101,10 +101,18 @@ impl Balancer {
                 Err(error) => return Err(error.clone()),
             }
 
-            match self.balance().await.and(joined) {
+            // Replicas that start or recover together count each other before they take anything.
+            let is_new = joined.is_ok() && !was_member;
+            let result = if is_new { Ok(()) } else { self.balance().await.and(joined) };
+            let outage = match result {
                 Err(error) if !error.is_retryable() => return Err(error),
-                result => self.report(result.err().filter(is_outage).as_ref()),
+                result => result.err().filter(is_outage),
+            };
+            if outage.is_some() {
+                // The other members cannot take their shares either, so this time makes no orphans.
+                self.planner.observe(&[], locker.clock.now());
             }
+            self.report(outage.as_ref());
 
             locker.background.until_closing(sleep(INTERVAL)).await.ok_or(AcquireError::ShutDown)?;
             if let Some(error) = locker.backend.closed() {
@@ -143,12 +151,7 @@ impl Balancer {
         free.sort_by_cached_key(|partition| {
             (!self.planner.is_orphan(*partition, now), self.locker.random.bits())
         });
-        let taken = self.take(free, plan.target).await;
-        if taken.as_ref().is_err_and(is_outage) {
-            // The other members cannot take their shares either, so this time makes no orphans.
-            self.planner.observe(&[], now);
-        }
-        taken
+        self.take(free, plan.target).await
     }
 
     /// Returns this replica's share if it is known, and the free partitions.

@@ -18,7 +18,7 @@ pub(super) const MAX_MEMBERS: usize = 64;
 /// Sorts by the time of joining.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Member {
-    joined_ms: Option<u64>,
+    joined_ms: u64,
     slot: usize,
 }
 
@@ -114,8 +114,11 @@ impl Membership {
         let (slots, counts) = reads.split_at_checked(MAX_MEMBERS)?;
         let mut members = Vec::new();
         for (slot, read) in (1..).zip(slots) {
-            if let Some(owner) = &read.as_ref()?.owner {
-                members.push(Member { joined_ms: self.locker.backend.requested_at(owner), slot });
+            // A revoked slot has no time, and is no member.
+            let owner = read.as_ref()?.owner.as_deref();
+            if let Some(joined_ms) = owner.and_then(|owner| self.locker.backend.requested_at(owner))
+            {
+                members.push(Member { joined_ms, slot });
             }
         }
         members.sort_unstable();

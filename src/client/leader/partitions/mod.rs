@@ -8,8 +8,8 @@
 //!
 //! Exclusion rests only on each partition's lock. Everything else can at worst upset the balance.
 
-pub(crate) mod term;
 mod plan;
+pub(crate) mod term;
 mod membership;
 mod balancer;
 
@@ -29,15 +29,20 @@ impl Locker {
     /// partition has one leader at a time, which holds the lock `<name>#partition-<number>` and
     /// runs a clone of `work`. All of a replica's partitions run concurrently within this future.
     ///
+    /// A replica starts its first work after 2 s, so that replicas that start together count each other.
     /// Shares differ by at most one. When a replica joins or leaves, only the necessary partitions
     /// move, within 15 s, or within that plus the TTL after a crash. Work that has to move is
     /// [signalled](PartitionGuard::stop_requested), and cancelled unless it returns within 5 s. If
     /// its lock is lost, it is cancelled at once, as in [`lead_with`](Self::lead_with).
     ///
     /// If `work` returns or panics without a signal, its partition is released, and starts again
-    /// within about 2 s. Handle its errors inside the closure.
+    /// within about 4 s. Handle its errors inside the closure.
     ///
     /// # Uneven shares
+    ///
+    /// The oldest replicas get the larger shares under every name, so prefer one name with many
+    /// partitions. A crashed replica counts for one TTL, so a quicker replacement briefly takes
+    /// partitions from the others.
     ///
     /// Any replica takes a partition that has been free for the TTL, or for 4 s if that is longer,
     /// even above its share. Work therefore continues beside a replica that takes nothing, for

@@ -10,6 +10,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use crate::runtime::Moment;
 
+/// The pause between two plans.
+pub(super) const INTERVAL: Duration = Duration::from_secs(2);
 /// The time in which partitions move.
 const MOVE_TIME: Duration = Duration::from_secs(15);
 const MAX_REJOIN_DELAY: Duration = Duration::from_secs(900);

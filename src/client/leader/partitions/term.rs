@@ -3,14 +3,16 @@
 use std::{ops::Deref, panic::AssertUnwindSafe, pin::pin, time::Duration};
 
 use futures::FutureExt;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::plan::INTERVAL;
 use crate::{
     backend::loss::Role,
     client::{
         guard::fenced_guard::FencedGuard, leader::election::step_down, locker::run::while_held,
     },
+    runtime::due_after,
 };
 
 /// How long work may continue after the signal to stop.
@@ -63,6 +65,7 @@ pub(super) async fn run(term: PartitionGuard, work: impl AsyncFnOnce(&PartitionG
     lease.loss().set_role(Role::Leader);
     tracing::info!(name, token = %term.token(), "became leader");
 
+    let visible_until = due_after(INTERVAL);
     let working = async { while_held(&lease, pin!(work(&term, term.partition))).await };
     tokio::select! {
         biased;
@@ -77,5 +80,8 @@ pub(super) async fn run(term: PartitionGuard, work: impl AsyncFnOnce(&PartitionG
             tracing::warn!(name, limit = ?STOP_TIMEOUT, "cancelled the work of a moving partition, because it did not return after stop_requested");
         }
     }
+
+    // If no other replica saw this term, all of them would adopt the partition.
+    timeout_at(visible_until, term.lost()).boxed().await.ok();
     step_down(&*lease, term.guard.into()).boxed().await;
 }

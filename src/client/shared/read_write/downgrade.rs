@@ -10,7 +10,7 @@ use crate::{
         guard::{LockGuard, fenced_guard::FencedGuard},
         locker::Locker,
     },
-    types::{AcquireError, error_debug::debug_as_display},
+    types::{AcquireError, ExtendError, LockOptions, error_debug::debug_as_display},
 };
 
 /// The error returned by [`Locker::downgrade`]. Dropping it releases the guard.
@@ -37,6 +37,9 @@ pub enum DowngradeFailure {
     /// The lock was lost, so another writer may have entered.
     #[error("the lock was lost")]
     Lost,
+    /// Too few servers confirmed that the write lock is still held. The call can be repeated.
+    #[error(transparent)]
+    Unconfirmed(ExtendError),
     /// The read lock could not be acquired.
     #[error(transparent)]
     Acquire(#[from] AcquireError),
@@ -47,6 +50,7 @@ debug_as_display!(DowngradeError, DowngradeFailure);
 impl Locker {
     /// Exchanges a guard from [`write`](Self::write) for a read guard. No writer can enter in between.
     ///
+    /// The read guard has the options of `self`, such as its TTL.
     /// The call waits only during an outage, up to the client's wait timeout.
     ///
     /// # Errors
@@ -86,10 +90,27 @@ impl Locker {
             return Err(DowngradeFailure::OtherClient);
         }
 
-        let wait = self.default_params().map_err(AcquireError::from)?.wait;
+        let called = self.clock.now();
+        let params = self.default_params().map_err(AcquireError::from)?;
         let slots = self.read_slots(name).map_err(AcquireError::from)?;
         let reader = self.acquiring(READ_LOCK, name);
-        let slot = gate.run(reader.take_slot(&slots, wait)).await;
-        Ok(slot.map_err(|_| DowngradeFailure::Lost)??)
+        let slot = gate.run(reader.take_slot(&slots, params.wait)).await;
+        let slot = slot.map_err(|_| DowngradeFailure::Lost)??;
+
+        confirm(gate).await?;
+        if slot.is_lost() {
+            return Err(self.expired(&slot, &params, self.clock.now().since(called)).into());
+        }
+        Ok(slot)
+    }
+}
+
+/// Checks the gate on the servers. If an operator has freed or revoked it, its next renewal would
+/// fail, but that of the slot never would.
+async fn confirm(gate: &LockGuard) -> Result<(), DowngradeFailure> {
+    let params = gate.context.params(&LockOptions::new()).map_err(AcquireError::from)?;
+    match gate.lease().extend(params).await {
+        Err(error) if error.is_lost() => Err(DowngradeFailure::Lost),
+        result => result.map_err(DowngradeFailure::Unconfirmed),
     }
 }

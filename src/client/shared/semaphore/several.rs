@@ -19,7 +19,9 @@ impl Locker {
     ///
     /// These calls are served in arrival order, and share the semaphore with [`permit`](Self::permit).
     /// The first in line keeps the permits that it has collected while it waits for the rest. No
-    /// deadlock is possible, unless a caller already holds permits of the same semaphore.
+    /// deadlock is possible, unless a caller already holds permits of the same semaphore. As in
+    /// [`acquire_all`](Self::acquire_all), [`max_hold`](crate::LockOptions::max_hold) counts from the
+    /// first grant, so it includes the wait for the rest.
     ///
     /// The calls queue for the lock `<name>#0`, so even with enough free permits, a call with a
     /// zero timeout fails while another is in progress.

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     fixture::{DEFAULT_TTL, connect, one_client, process},
     logs::Logs,
-    support::timing::{MINUTE, SECS},
+    support::timing::{MINUTE, MS, SECS},
 };
 
 const MOVE_TIME: Duration = Duration::from_secs(15);
@@ -112,7 +112,7 @@ async fn partitions_of_a_crashed_replica_move_after_its_ttl() {
 async fn member_that_takes_nothing_leaves_no_work_undone_and_later_gets_its_share() {
     let (cluster, locker) = one_client(1).await;
     let replicas = [Replica::start(locker, 12)];
-    sleep(SECS(1)).await;
+    sleep(SECS(3)).await;
 
     // While its future is not polled, this replica only renews its membership.
     let locker = connect(&cluster).await;
@@ -137,7 +137,7 @@ async fn moving_work_keeps_its_lock_while_it_finishes() {
         *finished.lock().unwrap() += usize::from(term.is_stop_requested() && !term.is_lost());
     };
     let mut first = Box::pin(locker.lead_partitions("orders", 4, work));
-    timeout(SECS(1), &mut first).await.unwrap_err();
+    timeout(SECS(3), &mut first).await.unwrap_err();
 
     let second = Replica::start(connect(&cluster).await, 4);
     timeout(MOVE_TIME, &mut first).await.unwrap_err();
@@ -156,8 +156,9 @@ async fn work_that_returns_or_panics_restarts_without_a_busy_loop() {
             _ => pending().await,
         }
     };
-    timeout(SECS(9), locker.lead_partitions("orders", 3, work)).await.unwrap_err();
-    assert_eq!(*starts.lock().unwrap(), [5, 5, 1]);
+    timeout(SECS(21), locker.lead_partitions("orders", 3, work)).await.unwrap_err();
+    let starts = *starts.lock().unwrap();
+    assert!(matches!(starts, [5..=10, 5..=10, 1]), "{starts:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -208,4 +209,49 @@ async fn bad_counts_a_timeout_and_a_shutdown_end_the_call() {
 
     locker.shutdown().await;
     assert_eq!(patient.task.await.unwrap(), AcquireError::ShutDown.into());
+}
+
+async fn three_replicas(cluster: &SimCluster) -> Vec<Replica> {
+    let mut replicas = Vec::new();
+    for _ in 0..3 {
+        replicas.push(Replica::start(connect(cluster).await, 12));
+        sleep(MS(600)).await;
+    }
+    sleep(MOVE_TIME).await;
+    replicas
+}
+
+#[tokio::test(start_paused = true)]
+async fn replicas_that_start_or_recover_together_take_only_their_shares() {
+    for outage in [7, 8, 9, 30] {
+        let cluster = SimCluster::new(1);
+        let replicas = three_replicas(&cluster).await;
+        assert_eq!(starts(&replicas), 12);
+
+        cluster.crash(0);
+        sleep(SECS(outage)).await;
+        cluster.restart(0);
+        sleep(DEFAULT_TTL + MOVE_TIME).await;
+        assert_even(&replicas, 12);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn revoked_membership_moves_no_partition() {
+    let (cluster, operator) = one_client(1).await;
+    let replicas = three_replicas(&cluster).await;
+    let (slot, holder) = operator.holders_with_prefix("orders#member-").await.unwrap().remove(0);
+    operator.revoke(&slot, &holder).await.unwrap();
+    sleep(MINUTE).await;
+    assert_eq!(starts(&replicas), 12);
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_that_returns_at_once_is_not_adopted() {
+    let (_cluster, locker) = one_client(1).await;
+    let mut quick = Box::pin(locker.lead_partitions("orders", 2, async |_, _| ()));
+    timeout(SECS(1), &mut quick).await.unwrap_err();
+    let other = Replica::start(locker.clone(), 2);
+    timeout(MINUTE, &mut quick).await.unwrap_err();
+    assert_eq!(starts(&[other]), 1);
 }

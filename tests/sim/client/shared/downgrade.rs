@@ -6,7 +6,7 @@ use quorumlock::{DowngradeFailure, LockOptions};
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    fixture::{DEFAULT_TTL, two_clients},
+    fixture::{DEFAULT_TTL, backends, two_clients},
     support::timing::SECOND,
 };
 
@@ -49,4 +49,15 @@ async fn lost_writer_cannot_become_a_reader() {
     sleep(DEFAULT_TTL).await;
     let _next = b.write("rw").await.unwrap();
     assert_eq!(a.downgrade(writer).await.unwrap_err().cause, DowngradeFailure::Lost);
+}
+
+#[tokio::test(start_paused = true)]
+async fn freed_writer_cannot_become_a_reader() {
+    for locker in backends().await {
+        let writer = locker.write("rw").await.unwrap();
+        let holder = locker.holder("rw#write").await.unwrap().unwrap();
+        locker.force_release("rw#write", &holder).await.unwrap();
+        let _next = locker.write("rw").await.unwrap();
+        assert_eq!(locker.downgrade(writer).await.unwrap_err().cause, DowngradeFailure::Lost);
+    }
 }

@@ -38,3 +38,13 @@ async fn requested_run_and_its_retry_by_another_replica_are_not_delayed() {
     let starts = job.starts_by(1_501).await;
     assert!(matches!(starts[..], [(1_000, ..1_006), (1_000, ..1_015)]), "{starts:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn pause_within_the_delay_keeps_the_run() {
+    let job = jittered().await;
+    let replica = job.replica(0).await;
+    job.until(1_010).await;
+    replica.locker.pause_job("job").await.unwrap();
+    replica.locker.resume_job("job").await.unwrap();
+    assert_eq!(job.starts_by(1_501).await, STARTS[..1]);
+}

@@ -73,6 +73,8 @@ pub(super) struct Peers {
     refreshed_round: u64,
     /// When the refresh last moved on to other peers.
     rotated_at: Option<Instant>,
+    /// The last two refreshes after which a round was slow, oldest first.
+    slow_after: [Option<Instant>; 2],
     /// The number of the latest round.
     round: u64,
     /// Whether a reply has changed, or a peer has become a member, since the last pruning.
@@ -94,6 +96,7 @@ impl Peers {
             refreshed_at: None,
             refreshed_round: 0,
             rotated_at: None,
+            slow_after: [None; 2],
             round: 0,
             has_changed_since_pruning: false,
         }

@@ -142,12 +142,26 @@ impl Peers {
 
     /// Whether the connections to this address are worth keeping.
     pub(in super::super) fn is_in_use(&self, address: &Server) -> bool {
-        self.by_address.get(address).is_some_and(|peer| peer.wanted_round >= self.refreshed_round)
+        let Some(peer) = self.by_address.get(address) else { return false };
+        peer.wanted_round >= self.refreshed_round || self.is_often_slow()
+    }
+
+    /// A slow round queries all peers. If that recurs, reconnecting costs more than staying connected.
+    fn is_often_slow(&self) -> bool {
+        let [earlier, _] = self.slow_after;
+        earlier
+            .zip(self.refreshed_at)
+            .is_some_and(|(slow, now)| now.duration_since(slow) < ROTATION)
     }
 
     /// Leaves the peers that have not replied in time out of later minimal rounds, until they
     /// reply.
     pub(in super::super) fn mark_slow(&mut self, round: u64) {
+        let [_, latest] = self.slow_after;
+        if latest != self.refreshed_at {
+            self.slow_after = [latest, self.refreshed_at];
+        }
+
         for peer in self.by_address.values_mut() {
             peer.is_slow |= peer.in_flight > 0 && peer.replied_round < round;
         }

@@ -114,6 +114,23 @@ fn refresh_starts_with_a_node_that_has_failed() {
 }
 
 #[test]
+fn connections_stay_open_while_rounds_are_often_slow() {
+    let mut client = Client::new(12, &[1], 0);
+    let mut keeps_all = |is_slow, pause| {
+        if is_slow {
+            let (round, _) = client.query(Scope::All);
+            client.peers.mark_slow(round);
+        }
+        client.now += pause;
+        client.query(Scope::Minimal);
+        (2..=12).all(|port| client.peers.is_in_use(&at(port)))
+    };
+    assert!(!keeps_all(false, REFRESH) && !keeps_all(true, REFRESH));
+    assert!(keeps_all(true, REFRESH));
+    assert!(!keeps_all(false, Duration::from_secs(60)));
+}
+
+#[test]
 fn one_round_confirms_every_shard() {
     let mut client = Client::new(5, &[1, 2, 3, 4, 5], 0);
     let (round, queried) = client.query(Scope::Minimal);

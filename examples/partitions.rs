@@ -1,7 +1,11 @@
 //! Spreads twelve partitions over the replicas as they join and leave.
 //!
 //! Run with `cargo run --example partitions`. The locks are in memory, and time is simulated.
-#![allow(clippy::print_stdout, reason = "the example prints its progress")]
+#![allow(
+    clippy::print_stdout,
+    clippy::disallowed_methods,
+    reason = "the example prints its progress and spawns tasks"
+)]
 use std::{collections::BTreeMap, convert::Infallible, error::Error, time::Duration};
 
 use quorumlock::{LeadError, Locker, store::MemoryStore};

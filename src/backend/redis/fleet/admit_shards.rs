@@ -14,8 +14,7 @@ use crate::{
     types::NodeFailure,
 };
 
-const EMPTY: &str =
-    "it is empty; connect a client, and repeat this command if it is then quarantined";
+const EMPTY: &str = "it is empty until a client connects";
 
 /// Checks the shards without writing to them. `ttl` is the longest TTL that is still in use.
 pub(crate) async fn prepare(

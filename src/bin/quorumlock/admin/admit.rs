@@ -26,7 +26,7 @@ pub(crate) async fn admit(fleet: &Fleet, admit: Admit) -> Result<End, Failure> {
     let plan = fleet.builder()?.ttl(ttl).prepare_admit().await.map_err(|error| failure(&error))?;
     for (node, cause) in plan.unreachable() {
         note(&format!(
-            "{node} is unreachable ({cause}); if it returns with its data, run this command again"
+            "skipping {node} ({cause}); if it returns with a long quarantine or its old data, run this command again"
         ));
     }
 

@@ -92,6 +92,7 @@ impl Balancer {
         let locker = self.locker.clone();
         let wait = locker.context.defaults.election_wait;
         let mut join_by = locker.clock.now().plus(wait);
+        let mut is_ready = locker.is_ready();
         loop {
             let was_member = self.membership.has_joined();
             let joined = self.membership.join().await;
@@ -103,12 +104,15 @@ impl Balancer {
 
             // Replicas that start or recover together count each other before they take anything.
             let is_new = joined.is_ok() && !was_member;
-            let result = if is_new { Ok(()) } else { self.balance().await.and(joined) };
+            let was_ready = mem::replace(&mut is_ready, locker.is_ready());
+            let has_recovered = is_ready && !was_ready;
+            let result =
+                if is_new || has_recovered { Ok(()) } else { self.balance().await.and(joined) };
             let outage = match result {
                 Err(error) if !error.is_retryable() => return Err(error),
                 result => result.err().filter(is_outage),
             };
-            if outage.is_some() {
+            if outage.is_some() || !is_ready {
                 // The other members cannot take their shares either, so this time makes no orphans.
                 self.planner.observe(&[], locker.clock.now());
             }

@@ -51,7 +51,8 @@ impl Locker {
     /// Exchanges a guard from [`write`](Self::write) for a read guard. No writer can enter in between.
     ///
     /// The read guard has the options of `self`, such as its TTL.
-    /// The call waits only during an outage, up to the client's wait timeout.
+    /// During an outage, the call waits for the read lock up to the client's wait timeout. It then
+    /// confirms the write lock on the servers, which it tries only once.
     ///
     /// # Errors
     ///

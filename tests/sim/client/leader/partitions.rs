@@ -39,7 +39,7 @@ impl Replica {
         let task = tokio::spawn(async move {
             let lead = locker.lead_partitions("orders", count, async |term, _| {
                 started.lock().unwrap().push(term.cancellation_token());
-                pending().await
+                pending::<()>().await;
             });
             lead.await.unwrap_err()
         });
@@ -223,15 +223,19 @@ async fn three_replicas(cluster: &SimCluster) -> Vec<Replica> {
 
 #[tokio::test(start_paused = true)]
 async fn replicas_that_start_or_recover_together_take_only_their_shares() {
-    for outage in [7, 8, 9, 30] {
+    // Outages just below the TTL cost only some replicas their locks.
+    for outage in (6_000..10_000).step_by(250).chain([30_000]) {
         let cluster = SimCluster::new(1);
         let replicas = three_replicas(&cluster).await;
         assert_eq!(starts(&replicas), 12);
 
         cluster.crash(0);
-        sleep(SECS(outage)).await;
+        sleep(MS(outage)).await;
         cluster.restart(0);
-        sleep(DEFAULT_TTL + MOVE_TIME).await;
+        for _ in 0..25 {
+            sleep(SECS(1)).await;
+            assert!(replicas.iter().all(|replica| replica.share() <= 4), "outage of {outage} ms");
+        }
         assert_even(&replicas, 12);
     }
 }

@@ -65,8 +65,10 @@ pub(super) async fn try_acquire(client: &Client) {
 
     while client.dice.chance(30) {
         Hold::new(client, &guard, lock, None, since).keep(client.dice.up_to(ttl)).await;
+        let before = guard.remaining();
         client.call(Call::Extend, guard.extend(ttl)).await.ok();
-        if guard.is_lost() {
+        // The next hold counts as a grant, so it needs a new promise from the servers.
+        if guard.remaining() <= before {
             return;
         }
     }

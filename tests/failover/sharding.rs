@@ -65,7 +65,7 @@ async fn locks_are_spread_over_the_masters_and_stay_exclusive() {
 async fn shards_share_and_reuse_their_confirmations() {
     let cluster = Cluster::manual(3);
     let client = connect(&cluster).await;
-    let queries = |server: &Server| server.calls("cluster|nodes") + server.calls("cluster");
+    let queries = |server: &Server| server.calls("cluster");
     let before = queries(&cluster.servers()[1]);
 
     let started = Instant::now();

@@ -22,11 +22,12 @@ pub const UNSHARDED: &str = "without shards";
 pub const ONE_SHARD: &str = "one shard";
 
 pub const COMMANDS: Metric = Metric::new("commands per pair", "");
+pub const COMMAND_TIME: Metric = Metric::new("command time per pair", "µs");
 pub const BUSIEST: Metric = Metric::new("CPU per pair on the busiest server", "µs");
 pub const CONNECTIONS: Metric = Metric::new("connections", "");
 
-/// The commands that a client sends, as opposed to those that its scripts run.
-const SENT: [&str; 4] = ["evalsha", "eval", "cluster", "cluster|nodes"];
+/// Prefixes of the commands that a client sends, as opposed to those that its scripts run.
+const SENT: [&str; 2] = ["cmdstat_eval", "cmdstat_cluster"];
 /// The default. The shorter timeout of the tests would multiply the gossip.
 const NODE_TIMEOUT_MS: &str = "15000";
 
@@ -77,24 +78,27 @@ struct Subject<'a> {
 
 impl Subject<'_> {
     /// Runs one task on a new client, which is the servers' only one.
-    async fn measure(&self, plan: Plan) -> [(Metric, f64); 5] {
+    async fn measure(&self, plan: Plan) -> [(Metric, f64); 6] {
         let idle_connections = self.connections();
         let builder = locker::builder(slice::from_ref(&self.url), TTL).key_prefix(self.name);
         let lockers = [AnyLocker::Ours(builder.connect().await.expect("a client"))];
         pairs(&lockers, 1, WARM_UP).await;
 
-        let commands_before = self.commands();
+        let commands_before = self.command_stat("calls=");
+        let time_before = self.command_stat("usec=");
         let cpu_before = self.cpu();
         let seen = pairs(&lockers, 1, plan.ms(1_200, 1_000)).await;
         let used: Vec<_> =
             self.cpu().into_iter().zip(cpu_before).map(|(after, before)| after - before).collect();
-        let commands = self.commands() - commands_before;
+        let commands = self.command_stat("calls=") - commands_before;
+        let time = self.command_stat("usec=") - time_before;
         let connections = self.connections() - idle_connections;
 
         let [locker] = lockers;
         locker.shutdown().await;
         [
             (COMMANDS, commands / seen.succeeded()),
+            (COMMAND_TIME, time / seen.succeeded()),
             (SERVER_CPU, used.iter().sum::<f64>() / seen.succeeded()),
             (BUSIEST, used.into_iter().fold(0.0, f64::max) / seen.succeeded()),
             (PAIRS, seen.rate()),
@@ -106,10 +110,16 @@ impl Subject<'_> {
         self.servers.iter().map(|server| micros(cpu::of(&[server.pid()]))).collect()
     }
 
-    fn commands(&self) -> f64 {
-        let calls =
-            self.servers.iter().flat_map(|server| SENT.map(|command| server.calls(command)));
-        calls.sum::<u64>() as f64
+    /// Sums a field of `INFO commandstats` over all servers, for the commands in `SENT`.
+    fn command_stat(&self, field: &str) -> f64 {
+        let mut total = 0.0;
+        for (command, stats) in self.servers.iter().flat_map(|server| server.info("commandstats")) {
+            if SENT.iter().any(|prefix| command.starts_with(prefix)) {
+                let value = stats.split(',').find_map(|stat| stat.strip_prefix(field));
+                total += value.expect("a known field").parse::<f64>().expect("a number");
+            }
+        }
+        total
     }
 
     fn connections(&self) -> f64 {

@@ -73,7 +73,7 @@ fn relative(data: &Dataset) -> Vec<String> {
     let [small, medium, large] = &sharding::MASTERS.map(sharding::setting);
     add(sharding::NAME, small, PAIRS, OURS, deployments::PLAIN, AtLeast(0.7));
     add(sharding::NAME, medium, sharding::BUSIEST, OURS, sharding::ONE_SHARD, AtMost(0.33));
-    add(sharding::NAME, large, SERVER_CPU, OURS, sharding::UNSHARDED, AtMost(0.1));
+    add(sharding::NAME, large, sharding::COMMAND_TIME, OURS, sharding::UNSHARDED, AtMost(0.1));
     let commands = |row: &str| data.median(sharding::NAME, row, sharding::COMMANDS, OURS);
     if let Some((on_large, on_small)) = commands(large).zip(commands(small)) {
         let target = format!("sharding, commands per pair, {large} / {small}");

@@ -250,13 +250,15 @@ const TABLES: &[Table] = &[
         title: "Cluster sharding",
         about: &[
             "`run` in one task, with [`shards=9`](backends/redis.md#sharding) and with a plain \
-             Cluster URL. Each master has a replica. Commands and CPU time are those of all \
-             servers, including their gossip. The servers share their cores with the client, so the \
-             busiest one's CPU time is a better guide to capacity than the rate.",
+             Cluster URL. Each master has a replica. Commands and their time are the sums of \
+             `INFO commandstats` on all servers. CPU time also includes networking, replication and \
+             gossip. Up to 60 servers share their cores with the client, so the busiest one's CPU \
+             time is a better guide to capacity than the rate.",
         ],
         columns: &[
             Ours(sharding::COMMANDS),
             Named("commands with a plain URL", sharding::COMMANDS, sharding::UNSHARDED),
+            Ratio("command time × plain URL", sharding::COMMAND_TIME, OURS, sharding::UNSHARDED),
             Ratio("server CPU × plain URL", SERVER_CPU, OURS, sharding::UNSHARDED),
             Named("busiest server with `shards=1`", sharding::BUSIEST, sharding::ONE_SHARD),
             Ratio("busiest server × `shards=1`", sharding::BUSIEST, OURS, sharding::ONE_SHARD),

@@ -3,7 +3,7 @@
 use std::{ops::Deref, panic::AssertUnwindSafe, pin::pin, time::Duration};
 
 use futures::FutureExt;
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::plan::INTERVAL;
@@ -81,7 +81,12 @@ pub(super) async fn run(term: PartitionGuard, work: impl AsyncFnOnce(&PartitionG
         }
     }
 
+    // Stop the tasks that the work has spawned, even if the release has to wait.
+    lease.loss().end_guard();
+
     // If no other replica saw this term, all of them would adopt the partition.
-    timeout_at(visible_until, term.lost()).boxed().await.ok();
+    if !term.is_lost() {
+        sleep_until(visible_until).boxed().await;
+    }
     step_down(&*lease, term.guard.into()).boxed().await;
 }

@@ -162,6 +162,30 @@ async fn work_that_returns_or_panics_restarts_without_a_busy_loop() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn spawned_tasks_are_cancelled_as_soon_as_the_work_ends() {
+    let (_cluster, locker) = one_client(1).await;
+    let (spawn, mut spawned) = tokio::sync::mpsc::unbounded_channel();
+    let work = async |term: &PartitionGuard, partition: usize| {
+        if partition == 0 {
+            spawn.send(term.cancellation_token()).unwrap();
+        } else {
+            spawn.send(term.lost_token()).unwrap();
+            panic!("a bad message");
+        }
+    };
+    let check = async {
+        for _ in 0..4 {
+            let token = spawned.recv().await.unwrap();
+            timeout(MS(1), token.cancelled()).await.unwrap();
+        }
+    };
+    tokio::select! {
+        ended = locker.lead_partitions("orders", 2, work) => panic!("{ended:?}"),
+        () = check => {}
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn replicas_with_different_counts_warn_once_and_cover_the_larger() {
     let logs = Logs::default();
     let _capture = logs.capture_warnings();

@@ -1,4 +1,5 @@
--- Replaces a lock's value and keeps its TTL, so that the holder can neither renew nor release it. It follows mirror.lua.
+-- Replaces a lock's value and keeps its TTL, so that the holder can neither renew nor release it.
+-- It follows mirror.lua.
 -- KEYS: the lock, and then the mirror if there is one. ARGV: the holder's value, and that of the revoked lock.
 -- Returns '1' if the lock is revoked, and otherwise '0'.
 local lock, mirror = KEYS[1], KEYS[2]

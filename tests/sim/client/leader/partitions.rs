@@ -245,31 +245,40 @@ async fn three_replicas(cluster: &SimCluster) -> Vec<Replica> {
     replicas
 }
 
-async fn assert_shares_survive(outage: Duration) {
+async fn assert_shares_survive(outage: impl AsyncFnOnce(&SimCluster)) {
     let cluster = SimCluster::new(1);
     let replicas = three_replicas(&cluster).await;
     assert_eq!(starts(&replicas), 12);
 
-    cluster.crash(0);
-    sleep(outage).await;
-    cluster.restart(0);
+    outage(&cluster).await;
     for _ in 0..25 {
         sleep(SECS(1)).await;
-        assert!(replicas.iter().all(|replica| replica.share() <= 4), "outage of {outage:?}");
+        assert!(replicas.iter().all(|replica| replica.share() <= 4));
     }
     assert_even(&replicas, 12);
 }
 
 #[tokio::test(start_paused = true)]
 async fn replicas_that_start_or_recover_together_take_only_their_shares() {
-    assert_shares_survive(SECS(30)).await;
+    assert_shares_survive(async |cluster| {
+        cluster.crash(0);
+        sleep(SECS(30)).await;
+        cluster.restart(0);
+    })
+    .await;
 }
 
 /// Such an outage costs only some replicas their locks.
 #[tokio::test(start_paused = true)]
 async fn outage_just_below_the_ttl_keeps_the_shares_even() {
-    for outage in (8_250..10_000).step_by(500) {
-        assert_shares_survive(MS(outage)).await;
+    for delay in [700, 3_500, 5_000] {
+        assert_shares_survive(async |cluster| {
+            sleep(MS(delay)).await;
+            cluster.freeze(0);
+            sleep(SECS(9)).await;
+            cluster.thaw(0);
+        })
+        .await;
     }
 }
 

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     membership::{MAX_MEMBERS, Membership},
-    plan::{INTERVAL, Planner},
+    plan::{INTERVAL, Planner, Status},
     term::PartitionGuard,
 };
 use crate::{
@@ -92,7 +92,6 @@ impl Balancer {
         let locker = self.locker.clone();
         let wait = locker.context.defaults.election_wait;
         let mut join_by = locker.clock.now().plus(wait);
-        let mut is_ready = locker.is_ready();
         loop {
             let was_member = self.membership.has_joined();
             let joined = self.membership.join().await;
@@ -102,19 +101,16 @@ impl Balancer {
                 Err(error) => return Err(error.clone()),
             }
 
-            // Replicas that start or recover together count each other before they take anything.
-            let is_new = joined.is_ok() && !was_member;
-            let was_ready = mem::replace(&mut is_ready, locker.is_ready());
-            let has_recovered = is_ready && !was_ready;
-            let result =
-                if is_new || has_recovered { Ok(()) } else { self.balance().await.and(joined) };
+            let is_new_member = joined.is_ok() && !was_member;
+            let status = Status { is_ready: locker.is_ready(), is_new_member };
+            let may_act = self.planner.begin_round(status);
+            let result = if may_act { self.balance().await.and(joined) } else { Ok(()) };
             let outage = match result {
                 Err(error) if !error.is_retryable() => return Err(error),
                 result => result.err().filter(is_outage),
             };
-            if outage.is_some() || !is_ready {
-                // The other members cannot take their shares either, so this time makes no orphans.
-                self.planner.observe(&[], locker.clock.now());
+            if outage.is_some() {
+                self.planner.record_outage();
             }
             self.report(outage.as_ref());
 
@@ -210,10 +206,10 @@ impl Balancer {
 
     fn start_term(&mut self, partition: usize, guard: FencedGuard) {
         let stop = CancellationToken::new();
-        let handle = Handle { stop: stop.clone(), ended: guard.cancellation_token() };
-        self.terms.insert(partition, handle);
+        let ended = CancellationToken::new();
+        self.terms.insert(partition, Handle { stop: stop.clone(), ended: ended.clone() });
         self.planner.taken(partition);
-        self.acquired.send(PartitionGuard { guard, partition, stop }).ok();
+        self.acquired.send(PartitionGuard { guard, partition, stop, ended }).ok();
     }
 
     fn report(&mut self, outage: Option<&AcquireError>) {

@@ -5,8 +5,9 @@
 //! 2. A partition that stays free is an *orphan*. Any replica adopts it, and keeps that many more
 //!    until the members change. Giving it up sooner would leave its work undone again.
 //! 3. A member that finds no partition for its share joins again, which is such a change.
+//! 4. Replicas that start or recover together wait for one round, in which they count each other.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, mem, time::Duration};
 
 use crate::runtime::Moment;
 
@@ -21,6 +22,13 @@ pub(super) fn share(partitions: usize, members: usize, rank: usize) -> usize {
     partitions.saturating_sub(rank).div_ceil(members.max(1))
 }
 
+/// A replica's state at the start of a round.
+#[derive(Clone, Copy)]
+pub(super) struct Status {
+    pub(super) is_ready: bool,
+    pub(super) is_new_member: bool,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     /// How many partitions to lead.
@@ -30,6 +38,7 @@ pub(super) struct Plan {
 
 pub(super) struct Planner {
     orphan_after: Duration,
+    was_ready: bool,
     free_since: BTreeMap<usize, Moment>,
     /// How many partitions the replica leads above its share.
     adopted: usize,
@@ -43,11 +52,28 @@ impl Planner {
     pub(super) fn new(orphan_after: Duration) -> Self {
         Self {
             orphan_after,
+            was_ready: true,
             free_since: BTreeMap::new(),
             adopted: 0,
             short_since: None,
             rejoin_delay: MOVE_TIME,
         }
+    }
+
+    /// Returns `true` if the replica may act in this round.
+    pub(super) fn begin_round(&mut self, status: Status) -> bool {
+        let was_ready = mem::replace(&mut self.was_ready, status.is_ready);
+        if !was_ready {
+            self.record_outage();
+        }
+
+        let has_recovered = status.is_ready && !was_ready;
+        !(status.is_new_member || has_recovered)
+    }
+
+    /// The other members could not take their shares either, so the time until now makes no orphans.
+    pub(super) fn record_outage(&mut self) {
+        self.free_since.clear();
     }
 
     pub(super) fn members_changed(&mut self) {
@@ -104,6 +130,32 @@ impl Planner {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const TTL: Duration = Duration::from_secs(10);
+    const READY: Status = Status { is_ready: true, is_new_member: false };
+    const UNREADY: Status = Status { is_ready: false, ..READY };
+
+    #[test]
+    fn replica_waits_for_one_round_after_joining_or_recovering() {
+        let mut planner = Planner::new(TTL);
+        let rounds = [Status { is_new_member: true, ..READY }, READY, UNREADY, READY, READY];
+        let may_act = rounds.map(|status| planner.begin_round(status));
+        assert_eq!(may_act, [false, true, true, false, true]);
+    }
+
+    #[test]
+    fn partition_that_was_free_during_an_outage_is_no_orphan() {
+        let start = Moment::default();
+        for (status, orphans) in [(READY, 1), (UNREADY, 0)] {
+            let mut planner = Planner::new(TTL);
+            planner.begin_round(status);
+            planner.observe(&[7], start);
+
+            planner.begin_round(READY);
+            planner.observe(&[7], start.plus(TTL));
+            assert_eq!(planner.orphans(start.plus(TTL)), orphans);
+        }
+    }
 
     #[test]
     fn shares_are_even_and_only_shrink_when_a_member_joins() {

@@ -25,6 +25,8 @@ pub struct PartitionGuard {
     pub(super) guard: FencedGuard,
     pub(super) partition: usize,
     pub(super) stop: CancellationToken,
+    /// Until this is cancelled, the partition counts towards the replica's share.
+    pub(super) ended: CancellationToken,
 }
 
 impl PartitionGuard {
@@ -89,4 +91,5 @@ pub(super) async fn run(term: PartitionGuard, work: impl AsyncFnOnce(&PartitionG
         sleep_until(visible_until).boxed().await;
     }
     step_down(&*lease, term.guard.into()).boxed().await;
+    term.ended.cancel();
 }

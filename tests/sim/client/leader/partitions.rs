@@ -301,3 +301,16 @@ async fn work_that_returns_at_once_is_not_adopted() {
     timeout(MINUTE, &mut quick).await.unwrap_err();
     assert_eq!(starts(&[other]), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn adopted_work_that_returns_at_once_restarts_as_quickly_as_other_work() {
+    let (_cluster, locker) = one_client(1).await;
+    let mut idle = Box::pin(locker.lead_partitions("orders", 1, async |_, _| pending().await));
+    timeout(SECS(1), &mut idle).await.unwrap_err();
+
+    let starts = Mutex::new(0);
+    let work = async |_: &PartitionGuard, _| *starts.lock().unwrap() += 1;
+    timeout(MOVE_TIME + MINUTE, locker.lead_partitions("orders", 1, work)).await.unwrap_err();
+    let starts = *starts.lock().unwrap();
+    assert!(starts >= 15, "{starts}");
+}

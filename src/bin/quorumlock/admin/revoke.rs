@@ -122,7 +122,7 @@ async fn wait_until_gone(
     let started = Instant::now();
     let mut failures = Vec::new();
     let mut read_failure = None;
-    while !pending.is_empty() && started.elapsed() < limit {
+    while started.elapsed() < limit {
         let elapsed = started.elapsed();
         let read = locker.holders_of(pending.iter().map(|revocation| &revocation.name)).await;
         read_failure = read.as_ref().err().map(|error| failure("read the lock", error).why);
@@ -137,6 +137,9 @@ async fn wait_until_gone(
                     )),
                 }
             }
+        }
+        if pending.is_empty() {
+            return failures;
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -58,7 +58,7 @@ A grant is contended if another client requested the lock while it was held. Kil
 
 ## Unresolved failures
 
-A failed schedule stays in this list until its cause is fixed.
+A failed schedule stays in this list until its cause is fixed, and for as long as its stored history fails the check.
 
 {unresolved}
 ## The ledger

@@ -235,3 +235,40 @@ fn node_that_missed_two_renewals_cannot_replace_a_stalled_one() {
         script.violates(&[Rule::HolderSurvives]);
     }
 }
+
+#[test]
+fn stall_excuses_no_expiry_if_it_left_time_to_renew() {
+    let expired = script(1).grant(1_000, A).end(10_900, A, true);
+    expired.clone().fault((1_100, 6_100), &[0], &[Stall]).violates(&[Rule::HolderSurvives]);
+    expired.fault((4_100, 9_100), &[0], &[Stall]).violates(&[]);
+}
+
+/// Grants the lock at 20 s to a client that has waited since 1 s.
+fn granted_after_a_wait() -> Script {
+    let granted = Event::Granted {
+        hold: A,
+        lock: "x".to_owned(),
+        mode: Mode::Exclusive,
+        token: None,
+        since: 1_000_000,
+        until: 29_900_000,
+    };
+    script(1).at(20_000, 1, granted)
+}
+
+#[test]
+fn revocation_during_the_wait_excuses_no_loss() {
+    let revoking = || Event::Revoking { lock: "x".to_owned() };
+    let lost = granted_after_a_wait().end(23_300, A, true);
+    lost.clone().at(12_000, 2, revoking()).violates(&[Rule::HolderSurvives]);
+    lost.at(21_000, 2, revoking()).violates(&[]);
+}
+
+#[test]
+fn quarantine_during_the_wait_excuses_no_ended_ticket() {
+    let detached = Event::Detached { hold: A, ticket: String::new(), until: 40_000_000 };
+    let ticket = granted_after_a_wait().end(20_001, A, false).at(20_002, 1, detached);
+    let gone = ticket.resume(25_000, None);
+    gone.clone().fault((9_000, 9_500), &[0], &[Quarantine]).violates(&[Rule::TicketSurvives]);
+    gone.fault((21_000, 21_500), &[0], &[Quarantine]).violates(&[]);
+}

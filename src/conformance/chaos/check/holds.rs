@@ -42,6 +42,11 @@ impl Hold<'_> {
         until.saturating_sub(ttl * 11 / 10).max(self.requested_at)
     }
 
+    /// Returns a time just before the attempt that was granted, which excludes the wait for the lock.
+    pub(super) fn attempted_at(&self, ttl: Micros) -> Micros {
+        self.confirmed_before(self.granted_at, ttl)
+    }
+
     /// Returns a time just before each successful renewal was requested.
     pub(super) fn renewal_requests(&self, ttl: Micros) -> impl Iterator<Item = Micros> {
         // A renewal promises the TTL minus at least 1% of drift.

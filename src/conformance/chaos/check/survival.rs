@@ -55,7 +55,9 @@ fn excuse(facts: &Facts<'_>, hold: &Hold<'_>, lost: Micros) -> Option<Excuse> {
 
 /// A revocation excuses the loss, but no overlap.
 fn was_revoked(facts: &Facts<'_>, hold: &Hold<'_>, lost: Micros) -> bool {
-    let mut during = facts.entries().filter(|entry| (hold.requested_at..=lost).contains(&entry.at));
+    // During the wait, a revocation concerns the previous holder.
+    let period = hold.attempted_at(facts.ttl)..=lost;
+    let mut during = facts.entries().filter(|entry| period.contains(&entry.at));
     during.any(|entry| matches!(&entry.event, Event::Revoking { lock } if lock == hold.lock))
 }
 
@@ -119,6 +121,10 @@ fn retry_time(facts: &Facts<'_>) -> Micros {
 
 /// Whether the validity ended after the holder had been without a quorum for half the TTL.
 fn is_long_stall(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool {
+    if !has_expired(facts, hold, recent.1) {
+        return false;
+    }
+
     let faults = &facts.faults;
     let profile = &facts.history.profile;
 
@@ -132,7 +138,11 @@ fn is_long_stall(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool {
     let is_slow = stalled > 0 && latencies.any(|span| span.affects(hold.client()));
     let retry = if is_slow { retry_time(facts) } else { 0 };
 
-    has_expired(facts, hold, recent.1) && stalled + retry >= micros(profile.survivable_stall)
+    // A survivable stall can leave only a sixth of the TTL to renew, so a third is always enough.
+    let last_chance = (hold.valid_until.saturating_sub(facts.ttl / 3 + retry), recent.1);
+    let had_time_to_renew = faults.time_without_quorum(&stalls, margin, last_chance) == 0;
+
+    !had_time_to_renew && stalled + retry >= micros(profile.survivable_stall)
 }
 
 /// Missing replies only end a lock together with its validity.

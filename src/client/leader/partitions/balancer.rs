@@ -147,9 +147,9 @@ impl Balancer {
             return self.membership.join().await;
         }
 
-        // A random order reduces collisions between replicas.
+        // The longest wait comes first. Breaking ties at random reduces collisions between replicas.
         free.sort_by_cached_key(|partition| {
-            (!self.planner.is_orphan(*partition, now), self.locker.random.bits())
+            (self.planner.free_since(*partition), self.locker.random.bits())
         });
         self.take(free, plan.target).await
     }

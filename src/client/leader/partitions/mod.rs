@@ -36,7 +36,7 @@ impl Locker {
     /// its lock is lost, it is cancelled at once, as in [`lead_with`](Self::lead_with).
     ///
     /// If `work` returns or panics without a signal, its partition is released, and starts again
-    /// within about 4 s. Handle its errors inside the closure.
+    /// within about 6 s if the shares are even. Handle its errors inside the closure.
     ///
     /// # Uneven shares
     ///

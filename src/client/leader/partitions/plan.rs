@@ -92,12 +92,12 @@ impl Planner {
         self.free_since.remove(&partition);
     }
 
-    pub(super) fn is_orphan(&self, partition: usize, now: Moment) -> bool {
-        self.free_since.get(&partition).is_some_and(|since| now.since(*since) >= self.orphan_after)
+    pub(super) fn free_since(&self, partition: usize) -> Option<Moment> {
+        self.free_since.get(&partition).copied()
     }
 
     pub(super) fn orphans(&self, now: Moment) -> usize {
-        self.free_since.keys().filter(|partition| self.is_orphan(**partition, now)).count()
+        self.free_since.values().filter(|since| now.since(**since) >= self.orphan_after).count()
     }
 
     /// `share` is `None` if the members are unknown. `leading` excludes the terms that are stopping.

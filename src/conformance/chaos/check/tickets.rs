@@ -141,9 +141,7 @@ impl Ticket<'_> {
         let outages = faults.outages((self.hold.work_ended, at));
         let mut lacking: Vec<_> =
             outages.filter(|span| span.fault.has(Effect::Quarantine)).collect();
-        // The nodes that granted the lock had been admitted, so one of them must have failed since.
-        let since_grant = (self.hold.attempted_at(facts.ttl), at);
-        if lacking.is_empty() || !faults.any(Effect::Quarantine, since_grant) {
+        if lacking.is_empty() || !faults.any(Effect::Quarantine, (self.hold.requested_at, at)) {
             return false;
         }
 

@@ -13,7 +13,7 @@ use quorumlock::{
 };
 use tokio::{
     task::JoinHandle,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -313,4 +313,28 @@ async fn adopted_work_that_returns_at_once_restarts_as_quickly_as_other_work() {
     timeout(MOVE_TIME + MINUTE, locker.lead_partitions("orders", 1, work)).await.unwrap_err();
     let starts = *starts.lock().unwrap();
     assert!(starts >= 15, "{starts}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_partition_is_passed_over_while_all_work_returns_at_once() {
+    let locker = Locker::builder().store(MemoryStore::new()).connect().await.unwrap();
+    let last_starts = Arc::new(Mutex::new([Instant::now(); 12]));
+    for _ in 0..3 {
+        let locker = locker.clone();
+        let last_starts = Arc::clone(&last_starts);
+        tokio::spawn(async move {
+            let lead = locker.lead_partitions("orders", 12, async |_, partition| {
+                last_starts.lock().unwrap()[partition] = Instant::now();
+            });
+            lead.await
+        });
+        sleep(MS(1_300)).await;
+    }
+    sleep(MOVE_TIME).await;
+
+    for _ in 0..120 {
+        sleep(SECS(1)).await;
+        let gaps = last_starts.lock().unwrap().map(|start| start.elapsed());
+        assert!(gaps.iter().all(|gap| *gap <= SECS(6)), "{gaps:?}");
+    }
 }

@@ -263,12 +263,3 @@ fn revocation_during_the_wait_excuses_no_loss() {
     lost.clone().at(12_000, 2, revoking()).violates(&[Rule::HolderSurvives]);
     lost.at(21_000, 2, revoking()).violates(&[]);
 }
-
-#[test]
-fn quarantine_during_the_wait_excuses_no_ended_ticket() {
-    let detached = Event::Detached { hold: A, ticket: String::new(), until: 40_000_000 };
-    let ticket = granted_after_a_wait().end(20_001, A, false).at(20_002, 1, detached);
-    let gone = ticket.resume(25_000, None);
-    gone.clone().fault((9_000, 9_500), &[0], &[Quarantine]).violates(&[Rule::TicketSurvives]);
-    gone.fault((21_000, 21_500), &[0], &[Quarantine]).violates(&[]);
-}

@@ -121,6 +121,7 @@ fn retry_time(facts: &Facts<'_>) -> Micros {
 
 /// Whether the validity ended after the holder had been without a quorum for half the TTL.
 fn is_long_stall(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool {
+    // This also ensures that `last_chance` starts before it ends.
     if !has_expired(facts, hold, recent.1) {
         return false;
     }

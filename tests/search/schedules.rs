@@ -202,3 +202,11 @@ fn replay() {
     println!("{}\nhistory and timeline: {}.*", report.summary, report.save());
     report.assert_no_violation();
 }
+
+#[test]
+fn partitions_slow_down_while_a_store_refuses_requests() {
+    let report = run(700_000_273);
+    assert!(report.history.plan.recipes.contains(&Recipe::Partitions));
+    assert!(report.history.to_json_lines().contains("Refusal"));
+    report.assert_no_violation();
+}

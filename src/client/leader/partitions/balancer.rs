@@ -101,10 +101,13 @@ impl Balancer {
                 Err(error) => return Err(error.clone()),
             }
 
-            let is_new_member = joined.is_ok() && !was_member;
-            let status = Status { is_ready: locker.is_ready(), is_new_member };
+            let status = Status {
+                is_ready: locker.is_ready(),
+                is_new_member: joined.is_ok() && !was_member,
+                has_join_failed: joined.as_ref().is_err_and(is_outage),
+            };
             let may_act = self.planner.begin_round(status);
-            let result = if may_act { self.balance().await.and(joined) } else { Ok(()) };
+            let result = if may_act { self.balance().await.and(joined) } else { joined };
             let outage = match result {
                 Err(error) if !error.is_retryable() => return Err(error),
                 result => result.err().filter(is_outage),

@@ -27,6 +27,8 @@ pub(super) fn share(partitions: usize, members: usize, rank: usize) -> usize {
 pub(super) struct Status {
     pub(super) is_ready: bool,
     pub(super) is_new_member: bool,
+    /// The servers would grant no partition either, so reading them would only add to their load.
+    pub(super) has_join_failed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -68,7 +70,7 @@ impl Planner {
         }
 
         let has_recovered = status.is_ready && !was_ready;
-        !(status.is_new_member || has_recovered)
+        !(status.is_new_member || has_recovered || status.has_join_failed)
     }
 
     /// The other members could not take their shares either, so the time until now makes no orphans.
@@ -132,7 +134,7 @@ mod tests {
     use super::*;
 
     const TTL: Duration = Duration::from_secs(10);
-    const READY: Status = Status { is_ready: true, is_new_member: false };
+    const READY: Status = Status { is_ready: true, is_new_member: false, has_join_failed: false };
     const UNREADY: Status = Status { is_ready: false, ..READY };
 
     #[test]
@@ -141,6 +143,11 @@ mod tests {
         let rounds = [Status { is_new_member: true, ..READY }, READY, UNREADY, READY, READY];
         let may_act = rounds.map(|status| planner.begin_round(status));
         assert_eq!(may_act, [false, true, true, false, true]);
+    }
+
+    #[test]
+    fn replica_that_cannot_join_reads_nothing() {
+        assert!(!Planner::new(TTL).begin_round(Status { has_join_failed: true, ..UNREADY }));
     }
 
     #[test]

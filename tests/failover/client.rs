@@ -42,7 +42,11 @@ pub(crate) async fn measure_quarantine(
     marker_key: &str,
     fail_over: impl FnOnce(),
 ) -> Duration {
-    let is_quarantined = |server: &Server| matches!(server.command(&["GET", marker_key]), Reply::Text(marker) if marker.contains("state: waiting"));
+    let is_quarantined = |server: &Server| {
+        // Sentinel closes the connections of each server that it reconfigures.
+        let reply = server.try_command(&["GET", marker_key]);
+        matches!(reply, Ok(Reply::Text(marker)) if marker.contains("state: waiting"))
+    };
     assert!(!servers.iter().any(is_quarantined), "a quarantine precedes the failover");
 
     let mut began_after = Instant::now();

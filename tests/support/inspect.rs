@@ -21,7 +21,8 @@ impl Server {
             .unwrap_or_else(|error| panic!("{args:?} on {}: {error}", self.addr()))
     }
 
-    fn try_command(&self, args: &[&str]) -> io::Result<Reply> {
+    /// Like `command`, but returns the error of a failed connection.
+    pub fn try_command(&self, args: &[&str]) -> io::Result<Reply> {
         let mut conn = self.open(READ_LIMIT)?;
         let reply = conn.command(args)?;
         conn.close();

@@ -42,7 +42,8 @@ impl Locker {
     ///
     /// The oldest replicas get the larger shares under every name, so prefer one name with many
     /// partitions. A crashed replica counts for one TTL, so a quicker replacement briefly takes
-    /// partitions from the others.
+    /// partitions from the others. On Redis, moves can take longer than 15 s while round trips
+    /// exceed the node timeout.
     ///
     /// Any replica takes a partition that has been free for the TTL, or for 4 s if that is longer,
     /// even above its share. Work therefore continues beside a replica that takes nothing, for

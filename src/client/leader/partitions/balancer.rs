@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     membership::{MAX_MEMBERS, Membership},
-    plan::{INTERVAL, Planner, Status},
+    plan::{INTERVAL, Join, Planner, Status},
     term::PartitionGuard,
 };
 use crate::{
@@ -101,12 +101,12 @@ impl Balancer {
                 Err(error) => return Err(error.clone()),
             }
 
-            let status = Status {
-                is_ready: locker.is_ready(),
-                is_new_member: joined.is_ok() && !was_member,
-                has_join_failed: joined.as_ref().is_err_and(is_outage),
+            let join = match &joined {
+                Ok(()) if !was_member => Join::New,
+                Err(error) if is_outage(error) => Join::Failed,
+                Ok(()) | Err(_) => Join::Unchanged,
             };
-            let may_act = self.planner.begin_round(status);
+            let may_act = self.planner.begin_round(Status { is_ready: locker.is_ready(), join });
             let result = if may_act { self.balance().await.and(joined) } else { joined };
             let outage = match result {
                 Err(error) if !error.is_retryable() => return Err(error),

@@ -26,9 +26,17 @@ pub(super) fn share(partitions: usize, members: usize, rank: usize) -> usize {
 #[derive(Clone, Copy)]
 pub(super) struct Status {
     pub(super) is_ready: bool,
-    pub(super) is_new_member: bool,
+    pub(super) join: Join,
+}
+
+/// The result of a round's attempt to join the members.
+#[derive(Clone, Copy)]
+pub(super) enum Join {
+    /// The replica was already a member, or stands by.
+    Unchanged,
+    New,
     /// The servers would grant no partition either, so reading them would only add to their load.
-    pub(super) has_join_failed: bool,
+    Failed,
 }
 
 #[derive(Debug, Default)]
@@ -70,7 +78,10 @@ impl Planner {
         }
 
         let has_recovered = status.is_ready && !was_ready;
-        !(status.is_new_member || has_recovered || status.has_join_failed)
+        match status.join {
+            Join::Unchanged => !has_recovered,
+            Join::New | Join::Failed => false,
+        }
     }
 
     /// The other members could not take their shares either, so the time until now makes no orphans.
@@ -134,20 +145,20 @@ mod tests {
     use super::*;
 
     const TTL: Duration = Duration::from_secs(10);
-    const READY: Status = Status { is_ready: true, is_new_member: false, has_join_failed: false };
+    const READY: Status = Status { is_ready: true, join: Join::Unchanged };
     const UNREADY: Status = Status { is_ready: false, ..READY };
 
     #[test]
     fn replica_waits_for_one_round_after_joining_or_recovering() {
         let mut planner = Planner::new(TTL);
-        let rounds = [Status { is_new_member: true, ..READY }, READY, UNREADY, READY, READY];
+        let rounds = [Status { join: Join::New, ..READY }, READY, UNREADY, READY, READY];
         let may_act = rounds.map(|status| planner.begin_round(status));
         assert_eq!(may_act, [false, true, true, false, true]);
     }
 
     #[test]
     fn replica_that_cannot_join_reads_nothing() {
-        assert!(!Planner::new(TTL).begin_round(Status { has_join_failed: true, ..UNREADY }));
+        assert!(!Planner::new(TTL).begin_round(Status { join: Join::Failed, ..UNREADY }));
     }
 
     #[test]

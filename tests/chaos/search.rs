@@ -154,7 +154,7 @@ fn plan(kind: Kind, seed: u64, settings: &Settings) -> Plan {
     if settings.duration.is_some() {
         let drawn = Plan::draw(seed, kind.settings);
         let length = drawn.length.min(MAX_LENGTH);
-        let plan = Plan { only_faults, length, has_extra_kills: true, ..drawn };
+        let plan = Plan { only_faults, length, is_dense: true, ..drawn };
         return plan.with_ledger(TRANSFER_PAUSE).with_extra_recipe();
     }
 

@@ -9,7 +9,7 @@ use std::{
 };
 
 use quorumlock::conformance::chaos::{
-    self, Finding, History, Plan, Recipe, Summary, workload::Dice,
+    self, Entry, Event, Finding, History, Plan, Recipe, SECOND, Summary, micros, workload::Dice,
 };
 
 use crate::{
@@ -209,4 +209,30 @@ fn partitions_slow_down_while_a_store_refuses_requests() {
     assert!(report.history.plan.recipes.contains(&Recipe::Partitions));
     assert!(report.history.to_json_lines().contains("Refusal"));
     report.assert_no_violation();
+}
+
+#[tokio::test(start_paused = true)]
+async fn dense_schedules_include_full_recoveries_between_crashes() {
+    let mut recoveries = 0;
+    for seed in 0..8 {
+        let plan = Plan {
+            is_dense: true,
+            only_faults: vec!["crash".to_owned()],
+            recipes: vec![Recipe::Probe],
+            ..Plan::draw(seed, &[])
+        };
+        let redis = Redis::new(&plan);
+        let (history, _) = chaos::run(&redis, &redis.processes, &plan).await;
+
+        let profile = &history.profile;
+        let excused = micros(profile.reconnection + profile.quarantine);
+        let is_fault = |entry: &&Entry| {
+            matches!(entry.event, Event::FaultBegan { .. } | Event::FaultEnded { .. })
+        };
+        let edges: Vec<_> = history.entries.iter().filter(is_fault).collect();
+        let rests =
+            edges.windows(2).filter(|pair| matches!(pair[1].event, Event::FaultBegan { .. }));
+        recoveries += rests.filter(|pair| pair[1].at - pair[0].at > excused + 5 * SECOND).count();
+    }
+    assert!(recoveries > 0, "each crash came while the previous one still excused failures");
 }

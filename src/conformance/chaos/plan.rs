@@ -125,9 +125,10 @@ pub struct Plan {
     /// The same for the ledger.
     #[serde(default)]
     pub transfer_pause: Duration,
-    /// Whether to kill servers and clients in addition to the faults that the seed draws.
-    #[serde(default)]
-    pub has_extra_kills: bool,
+    /// Whether to kill servers and clients in addition to the faults that the seed draws. If faults
+    /// come one at a time, each is also followed by a full recovery, which `length` excludes.
+    #[serde(default, alias = "has_extra_kills")]
+    pub is_dense: bool,
     /// Restricts the faults to these, unless it is empty.
     pub only_faults: Vec<String>,
     /// The start of every lock's and job's name.
@@ -170,7 +171,7 @@ impl Plan {
             length: ttl * 4,
             pause: ttl / 10,
             transfer_pause: Duration::ZERO,
-            has_extra_kills: false,
+            is_dense: false,
             only_faults: Vec::new(),
             prefix: String::new(),
         }

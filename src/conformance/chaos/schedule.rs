@@ -55,8 +55,16 @@ const KILL: &str = "client kill";
 const RESTART: &str = "client restart";
 const FREE: &str = "free";
 
-/// How many clients a schedule [with extra kills](Plan::has_extra_kills) kills.
+/// How many clients a [dense](Plan::is_dense) schedule kills.
 const EXTRA_CLIENT_KILLS: u32 = 2;
+
+/// The pause between two faults of a sequence.
+struct Rests {
+    /// The fixed part, which does not count towards the length of the plan.
+    recovery: Duration,
+    /// The choices for the remainder.
+    ttl_percent: &'static [u32],
+}
 
 /// Returns the faults of the deployment and of its clients.
 pub fn faults(deployment: &dyn Deployment, launcher: &dyn Launcher) -> Vec<(&'static str, Layer)> {
@@ -169,7 +177,7 @@ impl Nemesis<'_> {
     /// Injects faults for the length of the plan, once every client has acquired a lock.
     async fn run(&self, faults: &[(&'static str, Layer)]) {
         self.clients.wait_for_first_locks().await;
-        let kills_clients = self.plan.has_extra_kills && faults.contains(&(KILL, Layer::Client));
+        let kills_clients = self.plan.is_dense && faults.contains(&(KILL, Layer::Client));
         let kills = if kills_clients { EXTRA_CLIENT_KILLS } else { 0 };
         join(self.inject_random(faults), self.kill_clients(kills)).await;
     }
@@ -203,7 +211,7 @@ impl Nemesis<'_> {
 
         // The guaranteed faults depend on the seed. They are always enabled, and are injected first.
         let mut guaranteed = guaranteed_faults(faults, self.plan.seed);
-        if self.plan.has_extra_kills && dice.chance(50) {
+        if self.plan.is_dense && dice.chance(50) {
             guaranteed.extend(any_crash(faults, &dice));
             guaranteed.rotate_right(1);
         }
@@ -213,31 +221,31 @@ impl Nemesis<'_> {
         let is_one_at_a_time = dice.chance(50);
         if is_one_at_a_time {
             let names = enabled.iter().map(|(name, _)| *name).collect();
-            let rests_in_ttl_percent = &[30, 120, 160];
-            self.inject_in_sequence(names, &guaranteed, dice.fork(), rests_in_ttl_percent).await;
+            let rests = Rests { recovery: self.recovery(), ttl_percent: &[30, 120, 160] };
+            self.inject_in_sequence(names, &guaranteed, dice.fork(), rests).await;
             return;
         }
 
         let runs = [Layer::Server, Layer::Network, Layer::Client].map(|layer| {
             let of_layer = enabled.iter().filter(|(_, other)| *other == layer);
             let names = of_layer.map(|(name, _)| *name).collect();
-            let rests_in_ttl_percent = &[0, 10, 50, 120];
-            self.inject_in_sequence(names, &guaranteed, dice.fork(), rests_in_ttl_percent)
+            let rests = Rests { recovery: Duration::ZERO, ttl_percent: &[0, 10, 50, 120] };
+            self.inject_in_sequence(names, &guaranteed, dice.fork(), rests)
         });
         join_all(runs).await;
     }
 
+    /// Returns for how long a crash excuses failures, if the schedule is dense. With shorter rests,
+    /// the excuses would overlap, and hide a client that only recovers through the next fault.
+    fn recovery(&self) -> Duration {
+        let Profile { reconnection, quarantine, .. } = self.deployment.profile();
+        if self.plan.is_dense { reconnection + quarantine } else { Duration::ZERO }
+    }
+
     /// Injects random faults out of `names`, one at a time, starting with those also in `first`.
-    /// `rests` are the possible pauses after a fault, in percent of the TTL.
-    async fn inject_in_sequence(
-        &self,
-        names: Vec<&str>,
-        first: &[&str],
-        dice: Dice,
-        rests: &[u32],
-    ) {
+    async fn inject_in_sequence(&self, names: Vec<&str>, first: &[&str], dice: Dice, rests: Rests) {
         let ttl = self.plan.ttl;
-        let end = Instant::now() + self.plan.length;
+        let mut end = Instant::now() + self.plan.length;
         let mut first = first.iter().copied().filter(|name| names.contains(name));
         let mut rest = ttl / 10 + dice.up_to(ttl / 2);
 
@@ -256,7 +264,8 @@ impl Nemesis<'_> {
             };
             self.inject(&stage).await;
 
-            rest = ttl * dice.pick(rests) / 100 + dice.up_to(ttl / 10);
+            rest = rests.recovery + ttl * dice.pick(rests.ttl_percent) / 100 + dice.up_to(ttl / 10);
+            end += rests.recovery;
         }
     }
 

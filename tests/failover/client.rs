@@ -44,7 +44,8 @@ pub(crate) async fn measure_quarantine(
 ) -> Duration {
     let is_quarantined = |server: &Server| {
         // Sentinel closes the connections of each server that it reconfigures.
-        let reply = server.try_command(&["GET", marker_key]);
+        let read = || server.try_command(&["GET", marker_key]);
+        let reply = read().or_else(|_| read());
         matches!(reply, Ok(Reply::Text(marker)) if marker.contains("state: waiting"))
     };
     assert!(!servers.iter().any(is_quarantined), "a quarantine precedes the failover");

@@ -32,6 +32,12 @@ fn name_on(shard: usize, stem: &str) -> String {
     names.find(|name| usize::from(fred::util::redis_keyslot(name.as_bytes())) % 3 == shard).unwrap()
 }
 
+fn write_another_layout(cluster: &Cluster) {
+    let home = &cluster.servers()[0];
+    let marker = home.get(HOME_MARKER).unwrap();
+    home.set_raw(HOME_MARKER, &marker.replace("shards=3", "shards=4"), None);
+}
+
 async fn hold_each_shard(client: &Locker) -> Vec<LockGuard> {
     let mut guards = Vec::new();
     for shard in 0..3 {
@@ -157,8 +163,7 @@ async fn marker_of_another_layout_stops_the_client_and_ends_its_locks() {
     let client = sharded(&cluster, 3).ttl(beyond_the_test).connect().await.unwrap();
     let held = hold_each_shard(&client).await;
 
-    let marker = cluster.servers()[0].get(HOME_MARKER).unwrap();
-    cluster.servers()[0].set_raw(HOME_MARKER, &marker.replace("shards=3", "shards=4"), None);
+    write_another_layout(&cluster);
     for guard in &held {
         timeout(LIMIT, guard.lost()).await.unwrap();
     }
@@ -166,4 +171,25 @@ async fn marker_of_another_layout_stops_the_client_and_ends_its_locks() {
     let error = client.acquire(&name_on(2, "free")).await.unwrap_err();
     assert!(matches!(error, AcquireError::Options(OptionsError::Layout(_))), "{error}");
     assert!(!client.is_ready());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn vote_from_before_a_layout_conflict_grants_no_lock() {
+    let cluster = Cluster::manual(3);
+    let client = sharded(&cluster, 3).ttl(4 * LIMIT).node_timeout(LIMIT).connect().await.unwrap();
+    let held = hold_each_shard(&client).await;
+
+    // The call is not polled while its vote arrives and the client finds the conflict.
+    let name = name_on(2, "late");
+    let server = &cluster.servers()[2];
+    let mut call = Box::pin(client.try_acquire(&name));
+    server.freeze();
+    assert!(futures::poll!(&mut call).is_pending());
+    server.thaw();
+    wait_for("the vote", || server.exists(&format!("{}lock:{name}", PREFIXES[2])));
+    write_another_layout(&cluster);
+    timeout(LIMIT, held[0].lost()).await.unwrap();
+
+    let error = call.await.unwrap_err();
+    assert!(matches!(error, AcquireError::Options(OptionsError::Layout(_))), "{error}");
 }

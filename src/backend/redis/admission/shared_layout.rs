@@ -1,6 +1,6 @@
 //! Shares the [`Layout`] between the shards of one client.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use super::notifier::Notifier;
 use crate::{backend::redis::safety::admission::Layout, runtime::Mutex, types::LayoutError};
@@ -9,6 +9,8 @@ use crate::{backend::redis::safety::admission::Layout, runtime::Mutex, types::La
 #[derive(Debug, Default)]
 pub(crate) struct SharedLayout {
     layout: Mutex<Layout>,
+    /// The first conflict in `layout`, which is permanent. Attempts read it without locking.
+    conflict: OnceLock<LayoutError>,
     drivers: Mutex<Vec<Arc<Notifier>>>,
 }
 
@@ -23,7 +25,7 @@ impl SharedLayout {
 
     /// Returns the conflict that has stopped the client, if any.
     pub(crate) fn conflict(&self) -> Option<LayoutError> {
-        if let Layout::Conflict(conflict) = self.get() { Some(conflict) } else { None }
+        self.conflict.get().copied()
     }
 
     /// Replaces the layout, and wakes the drivers of all shards if it has changed.
@@ -31,6 +33,9 @@ impl SharedLayout {
         let mut layout = self.layout.lock();
         let before = *layout;
         *layout = next(before);
+        if let Layout::Conflict(conflict) = *layout {
+            self.conflict.get_or_init(|| conflict);
+        }
         if *layout != before {
             self.drivers.lock().iter().for_each(|driver| driver.notify());
         }

@@ -176,7 +176,8 @@ async fn marker_of_another_layout_stops_the_client_and_ends_its_locks() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn vote_from_before_a_layout_conflict_grants_no_lock() {
     let cluster = Cluster::manual(3);
-    let client = sharded(&cluster, 3).ttl(4 * LIMIT).node_timeout(LIMIT).connect().await.unwrap();
+    let client =
+        sharded(&cluster, 3).ttl(2 * LIMIT).node_timeout(LIMIT / 2).connect().await.unwrap();
     let held = hold_each_shard(&client).await;
 
     // The call is not polled while its vote arrives and the client finds the conflict.

@@ -126,7 +126,7 @@ pub struct Plan {
     #[serde(default)]
     pub transfer_pause: Duration,
     /// Whether to kill servers and clients in addition to the faults that the seed draws. If faults
-    /// come one at a time, each is also followed by a full recovery, which `length` excludes.
+    /// come one at a time, a full recovery also separates them, which `length` excludes.
     #[serde(default, alias = "has_extra_kills")]
     pub is_dense: bool,
     /// Restricts the faults to these, unless it is empty.

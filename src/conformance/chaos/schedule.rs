@@ -56,7 +56,9 @@ const RESTART: &str = "client restart";
 const FREE: &str = "free";
 
 /// How many clients a [dense](Plan::is_dense) schedule kills.
-const EXTRA_CLIENT_KILLS: u32 = 2;
+const EXTRA_CLIENT_KILLS: u32 = 3;
+/// The checker only reports failures that last for several seconds without an excuse.
+const DETECTION_TIME: Duration = Duration::from_secs(5);
 
 /// The pause between two faults of a sequence.
 struct Rests {
@@ -235,11 +237,11 @@ impl Nemesis<'_> {
         join_all(runs).await;
     }
 
-    /// Returns for how long a crash excuses failures, if the schedule is dense. With shorter rests,
-    /// the excuses would overlap, and hide a client that only recovers through the next fault.
+    /// Returns a time that outlasts the excuse for a crash, if the schedule is dense. Overlapping
+    /// excuses would hide a client that only recovers through the next fault.
     fn recovery(&self) -> Duration {
         let Profile { reconnection, quarantine, .. } = self.deployment.profile();
-        if self.plan.is_dense { reconnection + quarantine } else { Duration::ZERO }
+        if self.plan.is_dense { reconnection + quarantine + DETECTION_TIME } else { Duration::ZERO }
     }
 
     /// Injects random faults out of `names`, one at a time, starting with those also in `first`.

@@ -197,7 +197,8 @@ stage_chaos() {
 stage_chaos_adapter() {
     "stores/$1/tests/run" --install || skip "the servers for $1 cannot be installed"
     create_results "chaos-$1"
-    step env CHAOS_OUT="$results" CHAOS_NAME="$1" CHAOS_SECONDS=600 "stores/$1/tests/run" chaos --nocapture
+    step env CHAOS_OUT="$results" CHAOS_NAME="$1" CHAOS_SECONDS=600 RUST_TEST_NOCAPTURE=1 \
+        "stores/$1/tests/run" chaos
 }
 
 stage_chaos_docker() {

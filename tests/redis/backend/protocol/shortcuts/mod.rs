@@ -3,7 +3,7 @@
 mod side;
 mod steps;
 
-use std::{cell::RefCell, collections::BTreeSet};
+use std::{cell::RefCell, collections::BTreeSet, thread, time::Duration};
 
 use proptest::{prelude::*, sample::select, test_runner::TestRunner};
 use quorumlock::{node::script::Script, sim::mirrored_script};
@@ -94,6 +94,12 @@ impl Comparison {
                 tested.drop_stale_entry(name);
                 general.drop_stale_entry(name);
             }
+        }
+
+        // A repeated acquisition only extends a key that has aged, and a script's first write exempts
+        // its others from `maxmemory`. The keys must therefore have aged on both servers.
+        if general.is_full() {
+            thread::sleep(Duration::from_millis(1));
         }
 
         let may_omit_counters =

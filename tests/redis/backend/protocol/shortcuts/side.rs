@@ -58,6 +58,11 @@ impl Side {
         }
     }
 
+    pub(super) fn is_full(&self) -> bool {
+        let limit = self.command(&["CONFIG", "GET", "maxmemory"]).into_array().pop();
+        limit.and_then(Reply::into_text).unwrap() != "0"
+    }
+
     fn call(&self, digest: &str, keys: &[String], arguments: &[&str]) -> Reply {
         let mut connection = self.client.borrow_mut();
         let count = keys.len().to_string();

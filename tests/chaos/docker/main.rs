@@ -70,7 +70,9 @@ fn main() -> ExitCode {
         pause: Duration::from_millis(200),
         ..Plan::draw(seed, &[])
     };
-    let Some((mut history, redlock)) = run(&plan.with_ledger(Duration::from_millis(5))) else {
+    // Keeps the ledgers contended. Much shorter pauses starve the clients of CPU on two cores.
+    let plan = plan.with_ledger(Duration::from_millis(20));
+    let Some((mut history, redlock)) = run(&plan) else {
         println!("interrupted; the containers have been removed");
         return ExitCode::from(130);
     };

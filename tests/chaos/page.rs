@@ -80,7 +80,7 @@ The checker excuses whatever the manual allows during a fault, which could hide 
 | Planted violation | Real servers | Simulated servers |
 |---|--:|--:|
 {rates}
-The others coincided with a fault that allows them. For example, a lock may expire after a stall of half its TTL, and a free lock may be refused while clients reconnect. The rates on real servers rest on few schedules, so they can differ by ten points or more between searches.
+The others coincided with a fault that allows them. For example, a lock may expire after a stall of half its TTL, and a free lock may be refused while clients reconnect. The rates on real servers rest on few schedules, so they can differ by ten points or more between searches. They also depend on the rests between faults, which allow a full recovery in half of the schedules on the built-in backends.
 
 ## A quorum under faults
 

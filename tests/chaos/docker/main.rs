@@ -71,7 +71,7 @@ fn main() -> ExitCode {
         ..Plan::draw(seed, &[])
     };
     // Keeps the ledgers contended. Much shorter pauses starve the clients of CPU on two cores.
-    let plan = plan.with_ledger(Duration::from_millis(20));
+    let plan = plan.with_ledger(Duration::from_millis(12));
     let Some((mut history, redlock)) = run(&plan) else {
         println!("interrupted; the containers have been removed");
         return ExitCode::from(130);

@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use quorumlock::Locker;
+use quorumlock::{JobStatus, Locker};
 use rustix::process::{Pid, Signal, kill_process};
 use sqlx::{Connection, Executor, MySqlConnection};
 use tokio::{
@@ -89,6 +89,10 @@ async fn verify_all_limits_its_connections_on_mysql() {
     assert!(String::from_utf8_lossy(&refused.stderr).contains("at most 4"), "{refused:?}");
 }
 
+fn has_finished_a_run(job: &JobStatus) -> bool {
+    job.last_run.as_ref().is_some_and(|run| run.duration.is_some())
+}
+
 #[tokio::test]
 async fn verify_all_cleans_up_after_a_hangup_on_sqlite() {
     // With a handler here, the child cannot inherit an ignored SIGHUP, as it would under `nohup`.
@@ -100,6 +104,11 @@ async fn verify_all_cleans_up_after_a_hangup_on_sqlite() {
     let verify = verify.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     let records = async {
         while locker.completions().await.unwrap_or_default().is_empty() {
+            sleep(MS(100)).await;
+        }
+        // `verify` is inconclusive until it has tested a feature. A completion record does not show
+        // that, because a one-off job only counts once its call has returned.
+        while !locker.jobs().await.unwrap_or_default().iter().any(has_finished_a_run) {
             sleep(MS(100)).await;
         }
     };

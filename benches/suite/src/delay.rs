@@ -13,28 +13,35 @@ use std::{
 
 pub struct DelayProxy {
     address: SocketAddr,
+    /// The round-trip time that clients should observe.
+    nominal: Duration,
     /// The delay for new connections. The listener exits once this is dropped.
     delay: Arc<Mutex<Duration>>,
 }
 
 impl DelayProxy {
-    pub fn start(port: u16, round_trip: Duration) -> io::Result<Self> {
+    pub fn start(port: u16, nominal: Duration) -> io::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let proxy =
-            Self { address: listener.local_addr()?, delay: Arc::new(Mutex::new(round_trip)) };
+            Self { address: listener.local_addr()?, nominal, delay: Arc::new(Mutex::new(nominal)) };
         let delay = Arc::downgrade(&proxy.delay);
         thread::spawn(move || {
             while let (Ok((client, _)), Some(delay)) = (listener.accept(), delay.upgrade()) {
                 forward(client, port, *delay.lock().expect("no panic")).ok();
             }
         });
-        // Subtract the time spent in loopback, thread wakeups and timer slack.
-        for _ in 0..3 {
-            let measured = proxy.round_trip()?;
-            let mut delay = proxy.delay.lock().expect("no panic");
-            *delay = (*delay + round_trip).saturating_sub(measured);
-        }
         Ok(proxy)
+    }
+
+    /// Subtracts the time spent in loopback, thread wakeups and timer slack from the delay of new
+    /// connections. Returns the remaining error as a fraction of the nominal round-trip time.
+    pub fn calibrate(&self) -> io::Result<f64> {
+        for _ in 0..3 {
+            let measured = self.round_trip()?;
+            let mut delay = self.delay.lock().expect("no panic");
+            *delay = (*delay + self.nominal).saturating_sub(measured);
+        }
+        Ok(self.round_trip()?.abs_diff(self.nominal).div_duration_f64(self.nominal))
     }
 
     pub fn url(&self) -> String {
@@ -42,7 +49,7 @@ impl DelayProxy {
     }
 
     /// Measures the median round-trip time of a `PING`.
-    pub fn round_trip(&self) -> io::Result<Duration> {
+    fn round_trip(&self) -> io::Result<Duration> {
         let mut stream = TcpStream::connect(self.address)?;
         stream.set_nodelay(true)?;
         let mut times = [Duration::ZERO; 51];

@@ -22,9 +22,10 @@ const KINDS: [Kind; 4] = [Kind::Ours, Kind::Dropped, Kind::Acquire, Kind::Rslock
 
 pub fn run(plan: Plan, data: &mut Dataset) {
     for (setting, round_trips) in plan.settings(&CELLS) {
-        let network = Network::start(round_trips, data, (NAME, setting));
+        let network = Network::start(round_trips);
         let load = Load::one_task(round_trips.len());
         for order in rounds(plan, &KINDS) {
+            network.calibrate(data, (NAME, setting));
             compare(plan, data, (NAME, setting), &network.fleet, &network.urls(), load, &order);
         }
     }
@@ -37,24 +38,24 @@ pub struct Network {
 }
 
 impl Network {
-    /// Starts a server for each round-trip time in milliseconds, and records the proxies' error.
-    pub fn start(
-        round_trips: &[u64],
-        data: &mut Dataset,
-        (scenario, setting): (&'static str, &str),
-    ) -> Self {
+    /// Starts a server for each round-trip time in milliseconds.
+    pub fn start(round_trips: &[u64]) -> Self {
         let fleet = Fleet::start(round_trips.len());
         let mut proxies = Vec::new();
-        let mut error: f64 = 0.0;
         for (server, ms) in fleet.iter().zip(round_trips) {
             let nominal = Duration::from_millis(*ms);
-            let proxy = DelayProxy::start(server.port(), nominal).expect("a proxy");
-            let measured = proxy.round_trip().expect("a reply");
-            error = error.max(measured.abs_diff(nominal).div_duration_f64(nominal));
-            proxies.push(proxy);
+            proxies.push(DelayProxy::start(server.port(), nominal).expect("a proxy"));
         }
-        data.add(scenario, setting, ERROR, OURS, error * 100.0);
         Self { proxies, fleet }
+    }
+
+    /// Calibrates the proxies, and records their largest error.
+    ///
+    /// Background load during a calibration leaves the delays too short. Call this before each round,
+    /// so that such load distorts only that round, and not the median.
+    pub fn calibrate(&self, data: &mut Dataset, (scenario, setting): (&'static str, &str)) {
+        let errors = self.proxies.iter().map(|proxy| proxy.calibrate().expect("a reply"));
+        data.add(scenario, setting, ERROR, OURS, errors.fold(0.0, f64::max) * 100.0);
     }
 
     pub fn urls(&self) -> Vec<String> {

@@ -21,14 +21,16 @@ const KINDS: [Kind; 2] = [Kind::Ours, Kind::Rslock];
 
 pub fn run(plan: Plan, data: &mut Dataset) {
     for (setting, round_trips) in plan.settings(&CELLS) {
-        let network = Network::start(round_trips, data, (NAME, setting));
+        let network = Network::start(round_trips);
         let load = Load { nodes: round_trips.len(), clients: 1, tasks: TASKS };
         for order in rounds(plan, &KINDS) {
+            network.calibrate(data, (NAME, setting));
             compare(plan, data, (NAME, setting), &network.fleet, &network.urls(), load, &order);
         }
     }
-    let network = Network::start(&[1], data, (NAME, CONTENDED));
+    let network = Network::start(&[1]);
     for repetition in 0..plan.pick(3, 1) {
+        network.calibrate(data, (NAME, CONTENDED));
         for kind in in_turn(&KINDS, repetition) {
             let contest = Contest::new(plan, kind, CONTENDERS, 1);
             contest.measure(data, (NAME, CONTENDED), &network.fleet, &network.urls());

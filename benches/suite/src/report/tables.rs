@@ -48,8 +48,10 @@ const TABLES: &[Table] = &[
     Table {
         scenario: zones::NAME,
         title: "Availability zones",
-        about: &["one task, with a delay proxy in front of each node, calibrated with `PING`. \
-             The ratios compare pairs per second."],
+        about: &[
+            "one task, with a delay proxy in front of each node, calibrated with `PING` before each round. \
+             The ratios compare pairs per second.",
+        ],
         columns: &[
             Ours(P50),
             RUN_VERSUS_RSLOCK,

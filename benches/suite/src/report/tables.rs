@@ -40,6 +40,7 @@ enum Column {
     Ratio(&'static str, Metric, &'static str, &'static str),
 }
 
+const ROUND_TRIP_ERROR: Column = Named("median round-trip error", zones::ERROR, OURS);
 const RUN_VERSUS_RSLOCK: Column = Ratio("`run` × rslock", PAIRS, OURS, RSLOCK);
 const ACQUIRE_VERSUS_RSLOCK: Column = Ratio("`acquire` × rslock", PAIRS, ACQUIRE, RSLOCK);
 const FLOOR_VERSUS_RSLOCK: Column = Ratio("floor × rslock", PAIRS, FLOOR, RSLOCK);
@@ -57,7 +58,7 @@ const TABLES: &[Table] = &[
             RUN_VERSUS_RSLOCK,
             Ratio("`release_in_background` × rslock", PAIRS, DROPPED, RSLOCK),
             ACQUIRE_VERSUS_RSLOCK,
-            Ours(zones::ERROR),
+            ROUND_TRIP_ERROR,
         ],
     },
     Table {
@@ -75,7 +76,7 @@ const TABLES: &[Table] = &[
             Ratio("× rslock", ACQUISITIONS, OURS, RSLOCK),
             Ours(WAIT_P99),
             Of(WAIT_P99, RSLOCK),
-            Ours(zones::ERROR),
+            ROUND_TRIP_ERROR,
         ],
     },
     Table {

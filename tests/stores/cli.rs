@@ -115,7 +115,7 @@ async fn verify_all_cleans_up_after_a_hangup_on_sqlite() {
     timeout(LIMIT * 3, records).await.unwrap();
     kill_process(Pid::from_raw(verify.id().unwrap().try_into().unwrap()).unwrap(), Signal::HUP)
         .unwrap();
-    let ended = verify.wait_with_output().await.unwrap();
+    let ended = timeout(LIMIT * 3, verify.wait_with_output()).await.unwrap().unwrap();
     let report = String::from_utf8_lossy(&ended.stdout);
     assert!(ended.status.success() && report.contains("passed"), "{ended:?}");
     assert_eq!(locker.holders().await, Ok(vec![]));

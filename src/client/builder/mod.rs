@@ -250,8 +250,8 @@ impl LockerBuilder {
         self
     }
 
-    /// Sets the longest TTL that this client may request. It is unset by default, which allows TTLs
-    /// of up to 60 s without lengthening quarantines.
+    /// Sets the longest TTL that this client may request. It is unset by default. A call may then
+    /// request up to 60 s, and quarantines depend only on the TTLs in use.
     ///
     /// Unless all programs and locks use the same TTL, set this to the longest TTL in use, and do
     /// so in **every** program, including the CLI. Otherwise a Redis restart can allow two holders.

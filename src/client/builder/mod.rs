@@ -251,7 +251,7 @@ impl LockerBuilder {
     }
 
     /// Sets the longest TTL that this client may request. It is unset by default. A call may then
-    /// request up to 60 s, and quarantines depend only on the TTLs in use.
+    /// request up to 60 s, and quarantines depend on the TTLs that clients have used.
     ///
     /// Unless all programs and locks use the same TTL, set this to the longest TTL in use, and do
     /// so in **every** program, including the CLI. Otherwise a Redis restart can allow two holders.

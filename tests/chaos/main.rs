@@ -20,8 +20,6 @@
 #[cfg(target_os = "linux")]
 #[path = "."]
 mod linux {
-    #[path = "../support/mod.rs"]
-    pub(crate) mod support;
     #[path = "../search/planting.rs"]
     pub(crate) mod planting;
 
@@ -41,7 +39,7 @@ mod linux {
 use std::process::ExitCode;
 
 #[cfg(target_os = "linux")]
-use linux::*;
+use {linux::*, test_support as support};
 
 #[cfg(target_os = "linux")]
 fn main() -> ExitCode {

@@ -87,15 +87,6 @@ impl<'a> Report<'a> {
         Some(summary)
     }
 
-    /// Includes the summary of a search that kept no histories.
-    pub(crate) fn include(&self, name: &str, summary: &Summary) {
-        if summary.violations > 0 {
-            let title = format!("{name}: {} violations", summary.violations);
-            self.fail(title, "  Only the summary of that search was saved.");
-        }
-        self.results.lock().unwrap().add(name, summary, &Rates::default());
-    }
-
     pub(crate) fn fail(&self, title: String, details: &str) {
         println!("\nFAILED {title}\n{details}\n");
         self.failures.lock().unwrap().push(title);

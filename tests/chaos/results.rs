@@ -2,7 +2,7 @@
 //!
 //! `chaos-results.jsonl` has one line per deployment. A run replaces the lines of its deployments and
 //! keeps the others, so publishing the same histories twice counts them once. Its failures are added
-//! to `unresolved.md`, from which only a fix removes them, and their histories to `failures`.
+//! to `findings.md`, which awaits their diagnosis, and their histories to `failures`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +19,7 @@ use crate::{page, planting::Rates};
 
 const DATA: &str = "docs/chaos-results.jsonl";
 const PAGE: &str = "docs/chaos-results.md";
-const UNRESOLVED: &str = "tests/chaos/unresolved.md";
+const FINDINGS: &str = "tests/chaos/findings.md";
 const FAILURES: &str = "tests/chaos/failures";
 
 #[derive(Default, Deserialize, Serialize)]
@@ -37,19 +37,15 @@ pub(crate) struct Results {
 }
 
 impl Results {
-    pub(crate) fn add(&mut self, name: &str, summary: &Summary, planted: &Rates) -> &mut Total {
-        let total = self.totals.entry(name.to_owned()).or_default();
-        total.summary.add(summary);
-        total.planted.add(planted);
-        total
-    }
-
     pub(crate) fn add_schedule(&mut self, history: &History, summary: &Summary, planted: &Rates) {
         let mut name = history.profile.name.clone();
         if history.entries.iter().any(|entry| entry.event == Event::Started { is_released: true }) {
-            name += " with a 0.1.5 client";
+            name += " with a released client";
         }
-        self.add(&name, summary, planted).commits.extend(history.commit.clone());
+        let total = self.totals.entry(name).or_default();
+        total.summary.add(summary);
+        total.planted.add(planted);
+        total.commits.extend(history.commit.clone());
 
         if summary.violations > 0 {
             self.failed.push(history.clone());
@@ -62,19 +58,19 @@ impl Results {
         let lines = totals.iter().map(|row| serde_json::to_string(&row).unwrap() + "\n");
         write(DATA, &lines.collect::<String>())?;
 
-        let mut unresolved = read(UNRESOLVED)?;
+        let mut findings = read(FINDINGS)?;
         for title in failures {
-            let schedule = title.split_inclusive(':').next().unwrap_or_default();
-            if !unresolved.contains(schedule) {
-                writeln!(unresolved, "- {title}.").unwrap();
+            let seed = title.split("seed ").nth(1).and_then(|rest| rest.split([',', ':']).next());
+            if !findings.contains(seed.unwrap_or(title)) {
+                writeln!(findings, "\n**Not diagnosed:** {title}.").unwrap();
             }
         }
-        write(UNRESOLVED, &unresolved)?;
+        write(FINDINGS, &findings)?;
         for history in &self.failed {
             write(&format!("{FAILURES}/{}.jsonl", file_stem(history)), &history.to_json_lines())?;
         }
 
-        write(PAGE, &page::render(&totals, &unresolved))
+        write(PAGE, &page::render(&totals, &findings))
     }
 }
 

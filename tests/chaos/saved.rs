@@ -1,7 +1,6 @@
 //! Checks saved histories again, with today's checker.
 //!
-//! In a directory and its subdirectories, each `*.jsonl` file is a history. A search that keeps no
-//! histories, such as the simulator's, can leave its `Summary` as `NAME.json` or `NAME.PART.json`.
+//! In a directory and its subdirectories, each `*.jsonl` file is a history.
 
 use std::{
     error::Error,
@@ -16,7 +15,7 @@ use crate::report::{Report, Source};
 pub(crate) fn check(path: &Path, report: &Report<'_>) -> Result<(), String> {
     let files = files(path).map_err(|error| format!("cannot list {}: {error}", path.display()))?;
     if files.is_empty() {
-        return Err(format!("HISTORY: {} contains no history or summary", path.display()));
+        return Err(format!("HISTORY: {} contains no history", path.display()));
     }
     files.iter().try_for_each(|file| {
         check_file(file, report).map_err(|error| format!("cannot read {}: {error}", file.display()))
@@ -30,7 +29,7 @@ fn files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(path)? {
         let path = entry?.path();
-        if path.is_dir() || path.extension().is_some_and(|end| end == "jsonl" || end == "json") {
+        if path.is_dir() || path.extension().is_some_and(|end| end == "jsonl") {
             found.extend(files(&path)?);
         }
     }
@@ -40,11 +39,6 @@ fn files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
 
 fn check_file(path: &Path, report: &Report<'_>) -> Result<(), Box<dyn Error>> {
     let text = fs::read_to_string(path)?;
-    if path.extension().is_some_and(|end| end == "json") {
-        let file = path.file_name().unwrap_or_default().to_string_lossy();
-        report.include(file.split('.').next().unwrap_or_default(), &serde_json::from_str(&text)?);
-    } else {
-        report.check(&History::from_json_lines(&text)?, &[], Source::File(path));
-    }
+    report.check(&History::from_json_lines(&text)?, &[], Source::File(path));
     Ok(())
 }

@@ -43,13 +43,8 @@ impl Settings {
                 "CHAOS_RELEASED: {path} is not a file; run tests/chaos/released/build"
             ));
         }
-        let mut deployments = select(&list("DEPLOYMENT"))?;
-        if released.is_some() {
-            // Released clients refuse its URL.
-            deployments.retain(|kind| kind.name != deployments::SHARDED.name);
-        }
         Ok(Self {
-            deployments,
+            deployments: select(&list("DEPLOYMENT"))?,
             duration: number("CHAOS_SECONDS")?.map(Duration::from_secs),
             seed: number("SEED")?.unwrap_or_else(|| RandomState::new().hash_one(0) % 1_000_000_000),
             faults: list("FAULT"),

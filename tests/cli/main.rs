@@ -9,9 +9,6 @@
     reason = "a failing test may panic"
 )]
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod process;
 mod run;
 mod admin;
@@ -29,6 +26,7 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
+use test_support as support;
 
 use crate::support::{Fleet, eventually, process::process_state, timing::LIMIT};
 

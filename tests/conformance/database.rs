@@ -5,8 +5,8 @@ use std::time::Duration;
 use quorumlock::{Locker, LockerBuilder, POSTGRES_SCHEMA};
 
 use crate::{
-    postgres_server::{Postgres, pgbouncer::PgBouncer},
     stores::{Action, Store},
+    support::postgres::{Postgres, pgbouncer::PgBouncer},
 };
 
 pub(crate) struct Database {

@@ -2,7 +2,7 @@
 //!
 //! The cases without faults are in `src/conformance/cases`. To add one, write an `async fn(&Context)` and list
 //! it in its module's `CASES`. To add a backend, implement `Store` and list it below.
-//! `QUORUMLOCK_CASE=permit cargo test --test conformance` runs only the cases whose names match.
+//! `QUORUMLOCK_CASE=permit tests/run --test conformance` runs only the cases whose names match.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -13,19 +13,11 @@
     reason = "a failing test may panic"
 )]
 
-#[path = "../support/mod.rs"]
-mod support;
-#[cfg(feature = "postgres")]
-#[path = "../support/postgres/mod.rs"]
-#[allow(dead_code, unreachable_pub, reason = "as in `support/mod.rs`")]
-mod postgres_server;
-#[path = "../support/logs.rs"]
-mod logs;
-
 mod stores;
 #[cfg(feature = "postgres")]
 mod database;
 mod faulty;
+mod lifecycle;
 mod availability;
 mod logging;
 mod misconfigured;
@@ -35,35 +27,47 @@ use quorumlock::conformance::{
     Failure,
     internal::{LOAD_CASES, basic_cases, concurrently, sequentially},
 };
+use test_support::{self as support, logs};
 
 fn assert_passed(failures: Vec<Failure>) {
     let failures: Vec<String> = failures.into_iter().map(|failure| failure.to_string()).collect();
     assert!(failures.is_empty(), "failed cases:\n{}", failures.join("\n"));
 }
 
-/// Defines three tests per backend. Servers are slow to start, so the cases of a test share them.
+/// Defines the tests of a backend. Servers are slow to start, so the cases of a test share them.
+///
+/// An attribute before the name applies to `contract`.
 macro_rules! backend {
-    ($name:ident, $store:expr) => {
+    ($(#[$tier:meta])? $name:ident, $store:expr) => {
         // With a single worker, one blocking task stalls the whole runtime.
-        backend!($name, $store, tokio::test(flavor = "multi_thread", worker_threads = 1));
+        backend!($(#[$tier])? $name, $store, tokio::test(flavor = "multi_thread", worker_threads = 1));
     };
-    ($name:ident, $store:expr, $test:meta) => {
+    ($(#[$tier:meta])? $name:ident, $store:expr, $test:meta) => {
         mod $name {
             use super::*;
 
             #[$test]
+            async fn lifecycle() {
+                let store = $store;
+                lifecycle::check(|| stores::Store::builder(&store)).await;
+            }
+
+            #[$test]
+            $(#[$tier])?
             async fn contract() {
                 let cx = Faulty::new($store);
                 assert_passed(concurrently(&cx, &basic_cases()).await);
             }
 
             #[$test]
+            #[ignore = "slow"]
             async fn mixed_workloads() {
                 let cx = Faulty::new($store);
                 assert_passed(sequentially(&*cx, LOAD_CASES).await);
             }
 
             #[$test]
+            #[ignore = "slow"]
             async fn availability() {
                 assert_passed(sequentially(&Faulty::new($store), availability::CASES).await);
             }
@@ -72,32 +76,49 @@ macro_rules! backend {
 }
 
 backend!(simulator, quorumlock::sim::SimCluster::new(3), tokio::test(start_paused = true));
-backend!(single_node, stores::DurableNode::start());
-backend!(evicting, stores::Evicting::start());
-backend!(quorum, support::Fleet::start(3));
-backend!(sentinel, stores::Replicated(support::deployment::Sentinels::manual()));
-backend!(cluster, stores::Replicated(support::deployment::Cluster::manual(3)));
+backend! { #[ignore = "slow"] single_node, stores::DurableNode::start() }
+backend! { #[ignore = "slow"] evicting, stores::Evicting::start() }
+backend! { #[ignore = "slow"] quorum, support::Fleet::start(3) }
+backend! { #[ignore = "slow"] sentinel, stores::Replicated(support::deployment::Sentinels::manual()) }
+backend! { #[ignore = "slow"] cluster, stores::Replicated(support::deployment::Cluster::manual(3)) }
 #[cfg(feature = "etcd")]
 backend!(etcd, support::etcd::Etcds::with_args(3, &[]));
 #[cfg(feature = "postgres")]
 backend!(postgres, database::Database::direct());
 #[cfg(feature = "postgres")]
-backend!(pgbouncer, database::Database::pooled());
+backend! { #[ignore = "slow"] pgbouncer, database::Database::pooled() }
 
 /// The cases for availability assume a quorum of nodes, so `tests/failover` covers the faults of shards.
 mod sharded_cluster {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    #[ignore = "slow"]
     async fn contract() {
         let cx = Faulty::new(stores::Sharded(support::deployment::Cluster::manual(3)));
         assert_passed(concurrently(&cx, &basic_cases()).await);
     }
 }
 
+#[cfg(feature = "mysql")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn mysql_lifecycle() {
+    let server = support::mysql::MySql::start();
+    lifecycle::check(|| stores::Store::builder(&server)).await;
+}
+
+#[cfg(feature = "sqlite")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn sqlite_lifecycle() {
+    let directory = tempfile::tempdir().unwrap();
+    let url = format!("sqlite://{}/locks.db", directory.path().display());
+    lifecycle::check(|| quorumlock::Locker::builder().urls(&url)).await;
+}
+
 /// `tests/stores` runs the other cases through the public suite.
 #[cfg(feature = "mysql")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow"]
 async fn mysql_availability() {
     let cx = Faulty::new(support::mysql::MySql::start());
     assert_passed(sequentially(&cx, availability::CASES).await);
@@ -110,18 +131,21 @@ async fn redis_logs_explain_a_lock() {
 
 #[cfg(feature = "etcd")]
 #[tokio::test]
+#[ignore = "slow"]
 async fn etcd_logs_explain_a_lock() {
     logging::check(&Faulty::new(support::etcd::Etcds::with_args(3, &[]))).await;
 }
 
 #[cfg(feature = "postgres")]
 #[tokio::test]
+#[ignore = "slow"]
 async fn postgres_logs_explain_a_lock() {
     logging::check(&Faulty::new(database::Database::direct())).await;
 }
 
 #[cfg(feature = "mysql")]
 #[tokio::test]
+#[ignore = "slow"]
 async fn mysql_logs_explain_a_lock() {
     logging::check(&Faulty::new(support::mysql::MySql::start())).await;
 }
@@ -135,6 +159,7 @@ async fn check_backlog_of_releases(cx: Faulty) {
 
 #[cfg(feature = "etcd")]
 #[tokio::test]
+#[ignore = "slow"]
 async fn etcd_backlog_of_releases_refuses_no_call() {
     check_backlog_of_releases(Faulty::new(support::etcd::Etcds::with_args(1, &[]))).await;
 }

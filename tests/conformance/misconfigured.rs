@@ -26,7 +26,7 @@ async fn lazy_redis_client_waits() {
 #[cfg(feature = "postgres")]
 #[tokio::test]
 async fn lazy_postgres_client_waits() {
-    let server = crate::postgres_server::Postgres::start();
+    let server = crate::support::postgres::Postgres::start();
     let url = format!("postgres://nobody@127.0.0.1:{}/postgres", server.port());
     assert_lazy_client_waits(&url, "\"nobody\"").await;
 }

@@ -25,6 +25,7 @@ async fn wait_until_renewal_is_near(guard: &LockGuard) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn stall_costs_no_lock_and_no_login() {
     let etcds = Etcds::start(1);
     let locker = connect_as_root(&etcds, &etcds.urls()).await;
@@ -38,6 +39,7 @@ async fn stall_costs_no_lock_and_no_login() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn failover_shares_one_login_per_member() {
     let etcds = Etcds::start(3);
     let mut urls = etcds.urls();
@@ -85,6 +87,7 @@ async fn grant_that_a_learner_refuses_goes_to_the_next_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn unresponsive_connection_is_replaced() {
     let etcds = Etcds::start(1);
     let (locker, proxy) = connect_by_proxy(&etcds).await;
@@ -97,6 +100,7 @@ async fn unresponsive_connection_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn lease_that_is_due_for_renewal_is_not_reused() {
     let etcds = Etcds::start(1);
     let locker = connect(&etcds).await;
@@ -108,6 +112,7 @@ async fn lease_that_is_due_for_renewal_is_not_reused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn acquire_fails_if_every_lease_expires_before_the_reply() {
     let etcds = Etcds::start(1);
     let proxy = Proxy::start(etcds.port(0));

@@ -71,6 +71,7 @@ async fn denied_acquisitions_wait_and_take_turns() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn failing_renewals_of_waiters_take_turns() {
     let etcds = Etcds::start(1);
     let _guards = hold(&connect(&etcds).await, CALLS.try_into().unwrap()).await;
@@ -89,6 +90,7 @@ async fn all_continue(mock: &Mock, method: &str, before: u32) -> Result<(), Stri
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn renewal_of_one_waiter_ends_the_pause_of_all() {
     assert_meets_deadline(async || {
         let etcds = Etcds::start(1);
@@ -105,6 +107,7 @@ async fn renewal_of_one_waiter_ends_the_pause_of_all() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn late_reply_to_a_probe_ends_the_pause() {
     assert_meets_deadline(async || {
         let etcds = Etcds::start(1);
@@ -125,6 +128,7 @@ async fn late_reply_to_a_probe_ends_the_pause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn denied_client_is_not_ready_until_it_may_write() {
     let etcds = Etcds::start(1);
     let (locker, mock) = connect_by_mock(&etcds).await;
@@ -145,6 +149,7 @@ async fn denied_client_is_not_ready_until_it_may_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn long_outage_slows_probes_but_not_holders() {
     let etcds = Etcds::start(1);
     let (locker, mock) = connect_by_mock(&etcds).await;

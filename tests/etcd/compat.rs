@@ -36,6 +36,7 @@ async fn invalid_urls_are_rejected_without_their_passwords() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn unreachable_and_non_etcd_servers_are_named_in_the_error() {
     // Use port 1, because another test could bind an ordinary free port.
     let text = refused(&["http://127.0.0.1:1"]).await.to_string();
@@ -87,6 +88,7 @@ async fn valid_credentials_work_and_invalid_ones_fail_fast() {
 
 #[cfg(feature = "rustls")]
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_member_with_tls_is_trusted_by_its_certificate() {
     use quorumlock::etcd::etcd_client::{Certificate, TlsOptions};
 
@@ -114,6 +116,7 @@ async fn a_member_with_tls_is_trusted_by_its_certificate() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn connect_with_refreshes_an_expired_token_once() {
     let args = ["--unsafe-no-fsync", "--bcrypt-cost", "4", "--auth-token-ttl", "2"];
     let etcds = Etcds::with_args(1, &args);

@@ -54,16 +54,19 @@ async fn contend_while(happens: fn(&Etcds, usize)) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn contenders_survive_a_killed_leader() {
     contend_while(Etcds::kill).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn contenders_survive_a_frozen_leader() {
     contend_while(Etcds::freeze).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_held_lock_is_renewed_while_the_leader_is_frozen() {
     let etcds = Etcds::start(3);
     let locker = connect(&etcds).await;
@@ -77,6 +80,7 @@ async fn a_held_lock_is_renewed_while_the_leader_is_frozen() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn partitioned_holder_detects_loss_before_the_next_acquire() {
     assert_meets_deadline(partition_a_holder).await;
 }
@@ -125,6 +129,7 @@ fn client_that_sleeps<T: Send + 'static>(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_lease_that_expired_while_its_client_slept_is_lost() {
     let etcds = Etcds::start(1);
     let (urls, near) = (etcds.urls(), connect(&etcds).await);
@@ -145,6 +150,7 @@ async fn a_lease_that_expired_while_its_client_slept_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_waiter_that_slept_beyond_its_lease_has_to_wait_again() {
     let etcds = Etcds::start(1);
     let (urls, near, mut client) = (etcds.urls(), connect(&etcds).await, observer(&etcds).await);

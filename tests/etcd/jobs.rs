@@ -26,6 +26,7 @@ async fn lock_loss_cancels_the_body() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn job_runs_once_within_its_retention() {
     let etcds = Etcds::start(1);
     let (a, b, mut client) = (connect(&etcds).await, connect(&etcds).await, observer(&etcds).await);
@@ -62,6 +63,7 @@ async fn job_that_lost_its_lock_leaves_no_completion_record() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn periodic_record_ends_at_its_deadline_even_if_its_lease_is_renewed() {
     const DONE: &str = "quorumlock/done/r";
     let etcds = Etcds::start(1);

@@ -9,6 +9,7 @@ use super::*;
 const PATIENT: LockOptions = LockOptions::new().wait_timeout(Duration::from_secs(300));
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn five_thousand_concurrent_acquires_succeed_on_few_connections() {
     let etcds = Etcds::start(1);
     let (locker, proxy) = connect_by_proxy(&etcds).await;
@@ -36,6 +37,7 @@ async fn five_thousand_concurrent_acquires_succeed_on_few_connections() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn waiters_beyond_a_hundred_per_name_queue_locally() {
     let etcds = Etcds::start(1);
     let (locker, mut client) = (connect(&etcds).await, observer(&etcds).await);
@@ -76,6 +78,7 @@ async fn release_overtakes_queued_acquires() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn acquisitions_pause_while_renewals_are_backlogged() {
     let etcds = Etcds::start(1);
     let (locker, proxy) = connect_by_proxy(&etcds).await;
@@ -93,6 +96,7 @@ async fn acquisitions_pause_while_renewals_are_backlogged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn queued_acquisitions_stop_when_renewals_leave_no_room() {
     let etcds = Etcds::start(1);
     let (locker, proxy) = connect_by_proxy(&etcds).await;

@@ -24,6 +24,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn contenders_acquire_exclusively_in_arrival_order() {
     let etcds = Etcds::start(3);
     let (locker, mut client) = (connect(&etcds).await, observer(&etcds).await);
@@ -72,6 +73,7 @@ async fn try_acquire_reports_a_held_lock() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn drop_leaves_no_key_or_lease() {
     let etcds = Etcds::start(1);
     let (locker, mut client) = (connect(&etcds).await, observer(&etcds).await);
@@ -178,6 +180,7 @@ async fn retried_acquire_locks_once_and_its_lease_is_not_reused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_release_before_a_waiter_watches_is_not_missed() {
     let etcds = Etcds::start(1);
     let (near, mut client) = (connect(&etcds).await, observer(&etcds).await);

@@ -9,12 +9,6 @@
     reason = "a failing test may panic"
 )]
 
-#[path = "../support/mod.rs"]
-mod support;
-#[path = "../support/postgres/mod.rs"]
-#[allow(dead_code, unreachable_pub, reason = "as in `support/mod.rs`")]
-mod postgres;
-
 mod mock;
 mod locking;
 mod failures;
@@ -46,6 +40,7 @@ use support::{
     process,
     timing::{HALF_TTL, LIMIT, MS},
 };
+use test_support::{self as support, postgres};
 use tokio::time::{Instant, sleep};
 
 /// Connects to members that are given as `http://` URLs or as bare addresses.

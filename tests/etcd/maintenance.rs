@@ -55,6 +55,7 @@ async fn full_database_is_reported_until_the_alarm_is_disarmed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn full_database_still_renews_lists_and_releases_locks() {
     let etcds = small_server();
     let (locker, client) = (connect(&etcds).await, observer(&etcds).await);

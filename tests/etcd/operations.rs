@@ -79,6 +79,7 @@ async fn completions_are_listed_across_pages() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn status_recovers_without_caller_traffic() {
     let etcds = Etcds::start(1);
     let locker = connect(&etcds).await;

@@ -11,6 +11,7 @@ fn runtime() -> Runtime {
 }
 
 #[test]
+#[ignore = "slow"]
 fn io_thread_stops_after_the_last_guard_is_released() {
     let (etcds, parent) = (Etcds::start(1), runtime());
     let (locker, proxy) = parent.block_on(connect_by_proxy(&etcds));

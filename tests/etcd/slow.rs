@@ -15,6 +15,7 @@ async fn single_attempt_waits_for_a_slow_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn slow_member_stays_ready_and_gets_no_duplicates() {
     assert_meets_deadline(async || {
         let etcds = Etcds::start(1);
@@ -40,6 +41,7 @@ async fn slow_member_stays_ready_and_gets_no_duplicates() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn hung_member_is_awaited_once_and_the_error_reports_that_time() {
     let etcds = Etcds::start(1);
     assert_meets_deadline(async || {

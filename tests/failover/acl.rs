@@ -61,6 +61,7 @@ async fn assert_permitted(url: &str, master: &Server, servers: &[Server], user: 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_documented_cluster_user_is_denied_nothing() {
     let cluster = Cluster::manual(3);
     create_documented_user(cluster.servers(), "cluster-locks");
@@ -69,6 +70,7 @@ async fn the_documented_cluster_user_is_denied_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_documented_user_of_a_sharded_cluster_is_denied_only_other_counts() {
     let cluster = Cluster::manual(3);
     create_documented_user(cluster.servers(), "cluster-locks");

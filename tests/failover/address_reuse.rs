@@ -78,6 +78,7 @@ fn assert_untouched(foreign: &Server) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_foreign_sentinel_at_a_moved_sentinels_address_is_ignored() {
     let [ours, foreign] = two_sentinel_deployments();
     let clients = Clients::connect(ours.url_of(0)).await;
@@ -95,6 +96,7 @@ async fn a_foreign_sentinel_at_a_moved_sentinels_address_is_ignored() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn foreign_sentinels_are_ignored_when_no_others_reply() {
     let [ours, foreign] = two_sentinel_deployments();
     let clients = Clients::connect(ours.url_of(0)).await;
@@ -113,6 +115,7 @@ async fn foreign_sentinels_are_ignored_when_no_others_reply() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_foreign_cluster_node_at_a_moved_nodes_address_is_ignored() {
     let [ours, foreign] = start_two(|| Cluster::manual(3));
     let clients = Clients::connect(ours.url_of(0)).await;
@@ -126,6 +129,7 @@ async fn a_foreign_cluster_node_at_a_moved_nodes_address_is_ignored() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn foreign_cluster_nodes_are_ignored_when_no_others_reply() {
     let [ours, foreign] = start_two(|| Cluster::manual(3));
     let clients = Clients::connect(ours.url_of(0)).await;
@@ -175,11 +179,13 @@ async fn reuse_cluster_master_address(foreign: &Server) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_standalone_server_at_the_dead_cluster_masters_address_is_not_written_to() {
     reuse_cluster_master_address(&Server::start()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_foreign_cluster_at_the_dead_cluster_masters_address_is_not_written_to() {
     // With a different bus port, our nodes cannot detect the new ID and keep listing the address.
     let node = Cluster::node(&["--cluster-port", &free_port().to_string()]);

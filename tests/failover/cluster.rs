@@ -34,16 +34,19 @@ async fn lock_during_unrelated_outage(fail: fn(&Server)) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn running_and_new_clients_lock_while_an_unrelated_master_is_dead() {
     lock_during_unrelated_outage(Server::kill).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn running_and_new_clients_lock_while_an_unrelated_master_is_frozen() {
     lock_during_unrelated_outage(Server::freeze).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn locking_stops_while_an_unrelated_master_and_the_replica_are_unreachable() {
     let cluster = Cluster::manual(3);
     let url = cluster.url_of(MASTER);
@@ -87,6 +90,7 @@ async fn a_master_without_a_marker_is_not_adopted_during_an_outage() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_master_with_a_replicated_marker_is_not_adopted_during_an_outage() {
     let cluster = cluster_with_marker().await;
     let marker = cluster.servers()[MASTER].get(MARKER);
@@ -108,11 +112,13 @@ async fn find_promoted_replica(fail: fn(&Server)) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_single_shards_promoted_replica_is_found_when_the_only_seed_is_dead() {
     find_promoted_replica(Server::kill).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_single_shards_promoted_replica_is_found_when_the_only_seed_is_frozen() {
     find_promoted_replica(Server::freeze).await;
 }
@@ -129,6 +135,7 @@ fn proxy_bus(node: &Server, peer: &Server) -> Proxy {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_single_shard_with_two_reachable_masters_never_has_two_holders() {
     let cluster = Cluster::manual(1);
     let [old, new]: &[Server; 2] = cluster.servers().try_into().unwrap();

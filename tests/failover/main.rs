@@ -12,11 +12,6 @@
     reason = "a failing test may panic"
 )]
 
-#[path = "../support/mod.rs"]
-mod support;
-#[path = "../support/logs.rs"]
-mod logs;
-
 mod client;
 mod load;
 mod acl;
@@ -25,3 +20,5 @@ mod sentinel;
 mod cluster;
 mod migration;
 mod sharding;
+
+use test_support::{self as support, logs};

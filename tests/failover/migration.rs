@@ -48,11 +48,13 @@ async fn hold_while_migrating(interfere: fn(&Cluster)) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn held_locks_survive_new_requests_while_the_slot_is_migrating() {
     hold_while_migrating(|_| ()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn held_locks_survive_a_reconnect_while_the_slot_is_migrating() {
     hold_while_migrating(|cluster| {
         let kill =
@@ -82,16 +84,19 @@ async fn hold_across_migration(delay: Duration) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn held_locks_survive_an_immediate_migration() {
     hold_across_migration(Duration::ZERO).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn held_locks_survive_a_migration_that_takes_half_their_ttl() {
     hold_across_migration(TTL).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_migration_that_stalls_after_moving_the_keys_loses_locks_without_overlap() {
     let cluster = Cluster::manual(3);
     let holder = connect(&cluster.url()).await;
@@ -110,6 +115,7 @@ async fn a_migration_that_stalls_after_moving_the_keys_loses_locks_without_overl
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn mirrored_locks_are_renewed_after_the_marker_has_moved() {
     let cluster = Cluster::manual(3);
     for server in cluster.servers() {
@@ -124,6 +130,7 @@ async fn mirrored_locks_are_renewed_after_the_marker_has_moved() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn client_is_not_ready_while_the_slot_is_migrating() {
     let cluster = Cluster::manual(3);
     let client = connect(&cluster.url()).await;

@@ -11,6 +11,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_held_lock_survives_a_manual_failover() {
     let deployment = Sentinels::manual();
     // Renewals do not reach the new master until the sentinels agree on it.
@@ -28,6 +29,7 @@ async fn a_held_lock_survives_a_manual_failover() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn locking_continues_while_two_sentinels_move_in_turn() {
     let deployment = Sentinels::manual();
     let client = connect(&deployment.url()).await;
@@ -41,6 +43,7 @@ async fn locking_continues_while_two_sentinels_move_in_turn() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn clients_follow_a_failover_after_all_sentinels_are_replaced() {
     let deployment = Sentinels::manual();
     let client = connect(&deployment.url()).await;
@@ -67,6 +70,7 @@ fn accumulate_stale_sentinels(deployment: &Sentinels) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn errors_recommend_sentinel_reset_and_clients_recover_after_it() {
     let deployment = Sentinels::manual();
     let client = connect(&deployment.url()).await;
@@ -92,6 +96,7 @@ async fn errors_recommend_sentinel_reset_and_clients_recover_after_it() {
 
 #[cfg(feature = "cli")]
 #[test]
+#[ignore = "slow"]
 fn doctor_recommends_sentinel_reset() {
     use std::process::Command;
 

@@ -47,6 +47,7 @@ async fn hold_each_shard(client: &Locker) -> Vec<LockGuard> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn locks_are_spread_over_the_masters_and_stay_exclusive() {
     let cluster = Cluster::manual(3);
     let held = hold_each_shard(&connect(&cluster).await).await;
@@ -68,6 +69,7 @@ async fn locks_are_spread_over_the_masters_and_stay_exclusive() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn shards_share_and_reuse_their_confirmations() {
     let cluster = Cluster::manual(3);
     let client = connect(&cluster).await;
@@ -85,6 +87,7 @@ async fn shards_share_and_reuse_their_confirmations() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn dead_shard_affects_only_its_own_names() {
     let cluster = Cluster::manual(3);
     let client = connect(&cluster).await;
@@ -109,6 +112,7 @@ async fn dead_shard_affects_only_its_own_names() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn locks_of_all_shards_survive_the_failover_of_one() {
     let cluster = Cluster::manual(3);
     let client = sharded(&cluster, 3).ttl(2 * TTL).connect().await.unwrap();

@@ -149,6 +149,7 @@ async fn sentinel_is_reached_at_its_second_address() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn cluster_is_reached_by_host_name_if_its_ip_addresses_drop_packets() {
     if !Server::start().is_at_least(7) {
         return;
@@ -207,7 +208,7 @@ async fn etcd_is_reached_at_its_second_address() {
 #[cfg(feature = "postgres")]
 #[tokio::test]
 async fn postgres_is_reached_at_its_second_address() {
-    let server = crate::postgres_server::Postgres::start();
+    let server = crate::support::postgres::Postgres::start();
     let _dead = drop_packets(DEAD, server.port());
     assert_eq!(outcome(&server.tcp_url().replace("127.0.0.1", "locks.test"), DEAD, ""), "locked");
 }
@@ -232,7 +233,7 @@ async fn redis_reports_a_wrong_setting_although_an_address_drops_packets() {
 #[cfg(feature = "postgres")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn postgres_reports_a_wrong_setting_instead_of_a_refused_connection() {
-    let server = crate::postgres_server::Postgres::start();
+    let server = crate::support::postgres::Postgres::start();
     let name = FirstAddressOnly::start(server.port()).await;
     for hosts in ["ADDRESS", "ADDRESS,ADDRESS"] {
         let error = name.outcome(&format!("postgres://stranger@{hosts}/postgres"));
@@ -243,7 +244,7 @@ async fn postgres_reports_a_wrong_setting_instead_of_a_refused_connection() {
 #[cfg(feature = "postgres")]
 #[tokio::test]
 async fn postgres_reports_a_wrong_setting_although_a_host_drops_packets() {
-    let server = crate::postgres_server::Postgres::start();
+    let server = crate::support::postgres::Postgres::start();
     let port = server.port();
     let _dead = drop_packets(DEAD, port);
     let url = format!("postgres://stranger@{DEAD}:{port},127.0.0.1:{port}/postgres");

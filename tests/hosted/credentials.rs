@@ -9,8 +9,7 @@ use std::{
     },
 };
 
-use quorumlock::{Credentials, LockerBuilder};
-use tokio::time::timeout;
+use quorumlock::{Credentials, LockerBuilder, conformance::internal::renewed};
 
 use crate::{
     common::{
@@ -93,13 +92,14 @@ async fn held_lock_survives_rotation_and_a_reconnect() {
     let server = protected_server();
     let vault = Vault::default();
     vault.rotate(&server, "first");
-    let client = vault.attach(single(server.url())).connect().await.unwrap();
+    let builder = single(server.url()).ttl(LIMIT).max_ttl(LIMIT).renew_every(TTL / 4);
+    let client = vault.attach(builder).connect().await.unwrap();
     let guard = client.acquire("a").await.unwrap();
 
     vault.rotate(&server, "second");
     kill_connections(&server);
-    timeout(TTL, guard.lost()).await.expect_err("the lock is renewed beyond its TTL");
-    assert!(vault.requests_for(&server.addr()) >= 2);
+    eventually("a new connection", LIMIT, || vault.requests_for(&server.addr()) >= 2);
+    renewed(&guard).await;
     guard.release().await.unwrap();
 }
 

@@ -6,9 +6,12 @@ use quorumlock::ConnectError;
 use tokio::time::sleep;
 
 use crate::{
-    common::{SHORT_TIMEOUT, assert_locks_work, connect_error, lock_and_release, run, single},
+    common::{assert_locks_work, lock_and_release, run, single},
     provider::{Provider, Quirk},
-    support::{Server, eventually, timing::LIMIT},
+    support::{
+        Server, eventually,
+        timing::{HALF_TTL, LIMIT},
+    },
 };
 
 /// How long the address keeps routing to the demoted master.
@@ -55,8 +58,9 @@ async fn connect_retries_a_replica_until_its_timeout() {
     let [_master, replica] = master_and_replica();
     let provider = Provider::start(&replica, &[]);
     let started = Instant::now();
-    let error = connect_error(single(provider.url())).await;
-    assert!(started.elapsed() >= SHORT_TIMEOUT, "{:?}", started.elapsed());
+    // A node that has not been inspected by the timeout counts as connected.
+    let error = single(provider.url()).connect_timeout(HALF_TTL).connect().await.unwrap_err();
+    assert!(started.elapsed() >= HALF_TTL, "{:?}", started.elapsed());
     assert!(matches!(error, ConnectError::Unfit { .. }), "{error:?}");
     assert!(error.to_string().contains("replica"), "{error}");
 }

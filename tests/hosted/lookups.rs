@@ -83,12 +83,14 @@ async fn redis_follows_a_name_that_moves() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn redis_connects_despite_slow_lookups() {
     let server = Server::start();
     assert_eq!(outcome(&server.url(), Name::Slow), "locked");
 }
 
 #[test]
+#[ignore = "slow"]
 fn sentinel_connects_despite_slow_lookups() {
     let master = Server::start();
     let sentinel = Server::sentinel(&format!("sentinel monitor m 127.0.0.1 {} 1\n", master.port()));
@@ -97,6 +99,7 @@ fn sentinel_connects_despite_slow_lookups() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn error_names_an_unanswered_lookup() {
     let server = Server::start();
     let scheme = if cfg!(feature = "rustls") { "rediss" } else { "redis" };
@@ -106,8 +109,9 @@ fn error_names_an_unanswered_lookup() {
 
 #[cfg(feature = "postgres")]
 #[tokio::test]
+#[ignore = "slow"]
 async fn postgres_is_reached_despite_a_move_or_slow_lookups() {
-    let server = crate::postgres_server::Postgres::start();
+    let server = crate::support::postgres::Postgres::start();
     let _dead = drop_packets(DEAD, server.port());
     assert_eq!(outcome(&server.tcp_url(), Name::Moves), "locked");
     assert_eq!(outcome(&server.tcp_url(), Name::Slow), "locked");
@@ -132,6 +136,7 @@ fn check_slow_lookups(url: &str) {
 
 #[cfg(feature = "etcd")]
 #[test]
+#[ignore = "slow"]
 fn etcd_connects_despite_slow_lookups() {
     let etcd = crate::support::etcd::Etcds::start(1);
     check_slow_lookups(&format!("etcd://127.0.0.1:{}", etcd.port(0)));
@@ -139,6 +144,7 @@ fn etcd_connects_despite_slow_lookups() {
 
 #[cfg(feature = "mysql")]
 #[test]
+#[ignore = "slow"]
 fn mysql_connects_despite_slow_lookups() {
     let server = crate::support::mysql::MySql::start();
     check_slow_lookups(&server.url());
@@ -183,6 +189,7 @@ async fn busy_client_process() {
 
 #[cfg(feature = "mysql")]
 #[test]
+#[ignore = "slow"]
 fn mysql_keeps_its_locks_beside_busy_tasks_despite_slow_lookups() {
     let server = crate::support::mysql::MySql::start();
     let proxy = crate::support::Proxy::start(server.port());

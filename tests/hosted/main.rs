@@ -17,18 +17,6 @@
     reason = "a failing test may panic"
 )]
 
-#[path = "../support/mod.rs"]
-mod support;
-#[path = "../support/logs.rs"]
-mod logs;
-#[cfg(all(feature = "postgres", target_os = "linux", target_env = "gnu"))]
-#[path = "../support/postgres/mod.rs"]
-#[allow(dead_code, unreachable_pub, reason = "as in `support/mod.rs`")]
-mod postgres_server;
-#[path = "../support/provider.rs"]
-#[allow(dead_code, reason = "the fault search uses the rest")]
-mod provider;
-
 mod common;
 mod secrets;
 
@@ -55,3 +43,5 @@ mod sockets;
 mod tls;
 #[cfg(all(feature = "cli", target_os = "linux", target_env = "gnu"))]
 mod verify;
+
+use test_support::{self as support, logs, provider};

@@ -156,6 +156,7 @@ async fn check(url: &str, cause: &Cause, inject: impl FnOnce()) -> Result<(), St
 macro_rules! states {
     ($start:expr, $url:expr; $($name:ident: $cause:ident, |$server:ident| $inject:expr;)*) => {$(
         #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+        #[ignore = "slow"]
         async fn $name() {
             assert_meets_deadline(async || {
                 let $server = $start;
@@ -177,7 +178,7 @@ states! {
 
 #[cfg(feature = "postgres")]
 states! {
-    crate::postgres_server::Postgres::start(), crate::postgres_server::Postgres::tcp_url;
+    crate::support::postgres::Postgres::start(), crate::support::postgres::Postgres::tcp_url;
     postgres_stopped: STOPPED, |server| server.shut_down();
     postgres_frozen: FROZEN, |server| server.freeze();
     postgres_crashed: QUARANTINED, |server| (server.crash(), server.restart());
@@ -206,6 +207,7 @@ states! {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow"]
 async fn redis_changed_password() {
     assert_meets_deadline(async || {
         let server = Server::start();
@@ -221,6 +223,7 @@ async fn redis_changed_password() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn status_of_a_stopped_server_is_not_connected() {
     let server = Server::start();
     server.kill();
@@ -246,6 +249,7 @@ fn etcd_warning_is_counted_by_doctor() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn quarantine_of_a_second_database_names_its_first_use() {
     let server = Server::start();
     assert!(quorumlock(&server.url(), "run x -- true").0);

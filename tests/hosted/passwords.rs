@@ -55,6 +55,7 @@ fn assert_parsing_prints_no_password(url: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn any_encoded_user_and_password_authenticate() {
     let server = Server::with_args(&["--requirepass", "admin"]);
     let address = server.addr();
@@ -75,6 +76,7 @@ async fn passphrase_authenticates_the_default_user() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn any_encoded_password_authenticates_to_a_cluster() {
     let server = Server::with_args(&["--requirepass", "admin", "--cluster-enabled", "yes"]);
     form_cluster(&server);

@@ -37,16 +37,19 @@ async fn assert_one_holder(nodes: usize, overlap: Duration, end: fn(&Server)) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn replacement_of_a_server_that_goes_silent_has_one_holder() {
     assert_one_holder(1, Duration::ZERO, Server::freeze).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn replacement_of_a_server_that_stops_later_has_one_holder() {
     assert_one_holder(1, Duration::from_secs(2), Server::kill).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn replacement_of_a_whole_quorum_has_one_holder() {
     assert_one_holder(3, Duration::ZERO, Server::freeze).await;
 }

@@ -97,6 +97,7 @@ async fn opt_in_is_rejected_for_a_quorum_and_for_sentinel() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn cluster_endpoint_works_only_with_the_opt_in() {
     let server = Server::with_args(&["--cluster-enabled", "yes"]);
     let provider = Provider::start(&server, &[ZERO_RUN_ID, Quirk::ScriptsNeedKeys]);

@@ -77,14 +77,50 @@ fn assert_contains(text: &str, parts: &[&str]) {
 }
 
 #[test]
-fn complete_machine_runs_everything() {
-    let text = Machine::without(&[]).run(&[], &[("CI", "true")], 0);
+fn default_run_says_how_many_tests_it_left_out() {
+    let machine = Machine::without(&[]);
+    machine.stub("cargo", r#"case "$*" in *--list*) printf 'a: test\nb: test\n2 tests\n';; esac"#);
+    let text = machine.run(&[], &[("CI", "true")], 0);
     assert_contains(text.lines().next().unwrap(), &["minutes on two cores"]);
     assert_contains(
         &text,
         &["nothing to install", "--all-features --tests --no-fail-fast\n", "--doc"],
     );
-    assert!(text.ends_with("PASSED: all tests\n"), "{text}");
+    assert_contains(&text, &["left out: 2 slow tests; `tests/run --all`"]);
+    assert!(text.ends_with("PASSED: default tests\n"), "{text}");
+}
+
+#[test]
+fn slow_tier_runs_with_and_without_nextest() {
+    let machine = Machine::without(&[]);
+    let cases = [
+        (&["--all"][..], "--run-ignored all", "-- --include-ignored\n"),
+        (&["--slow"], "--run-ignored only", "-- --ignored\n"),
+        (
+            &["frozen", "--", "--exact"],
+            "--run-ignored all",
+            "frozen -- --exact --include-ignored\n",
+        ),
+    ];
+    for (args, with_nextest, without) in cases {
+        machine.stub("cargo", "");
+        assert_contains(&machine.run(args, &[], 0), &[with_nextest]);
+        machine.stub("cargo", r#"[ "$1" != nextest ]"#);
+        let text = machine.run(args, &[], 0);
+        assert_contains(&text, &[without]);
+        assert_eq!(text.contains("--doc"), args == ["--all"], "{text}");
+    }
+}
+
+#[test]
+fn apt_installs_all_packages_at_once_and_then_the_rest_one_by_one() {
+    let machine = Machine::without(&["etcd", "pgbouncer"]);
+    // Installs only PgBouncer, and never executes its arguments.
+    let sudo = r#"case "$*" in *"apt-get install"*) echo "sudo $*"; /bin/cp bin/cargo bin/pgbouncer;; esac"#;
+    machine.stub("sudo", sudo);
+    let text = machine.run(&["--install"], &[], INCOMPLETE);
+    let calls: Vec<_> = text.lines().filter_map(|line| line.split("recommends ").nth(1)).collect();
+    assert_eq!(calls, ["pgbouncer etcd-server", "etcd-server"]);
 }
 
 #[test]
@@ -108,7 +144,7 @@ fn quick_run_installs_nothing_and_says_what_it_left_out() {
         let text = machine.run(&["--quick"], &[], 0);
         assert_contains(&text, &["--lib --bins --test it --test sim", "certificate", "left out: "]);
         assert!(!text.contains("apt-get") && !text.contains("--all-features"), "{text}");
-        assert!(text.ends_with("PASSED: the quick tests\n"), "{text}");
+        assert!(text.ends_with("PASSED: quick tests\n"), "{text}");
 
         machine.stub("cargo", "exit 101");
         assert!(machine.run(&["--quick"], &[], 101).ends_with("FAILED with status 101\n"));
@@ -171,7 +207,7 @@ fn filters_of_the_caller_are_restricted_to_runnable_tests() {
     let machine = Machine::without(&["openssl"]);
     for args in [&["-E", "test(a)"][..], &["-Etest(a)"], &["--filterset=test(a)"]] {
         let text = machine.run(args, &[], INCOMPLETE);
-        assert_contains(&text, &["features -E (test(a)) & (all() - test(~certificate::tests))\n"]);
+        assert_contains(&text, &["all -E (test(a)) & (all() - test(~certificate::tests))\n"]);
         assert!(!text.contains("--doc"), "{text}");
     }
 }

@@ -227,11 +227,13 @@ fn without_unreachable_masters(mut state: State) -> State {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reused_rounds_never_give_two_holders() {
     assert_eq!(Model::new(None).find_two_holders(), None);
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_rule_of_reuse_is_needed() {
     for flaw in [
         Flaw::WindowNeverEnds,

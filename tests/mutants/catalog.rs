@@ -18,6 +18,10 @@ pub(crate) struct Mutant {
     /// The row of `docs/audit.md` that the mutant violates, if it can break exclusion or token order on Redis.
     #[allow(dead_code, reason = "only `tests/it` checks it")]
     pub(crate) invariant: Option<String>,
+    /// Set if the mutant leaves exclusion and token order intact, which allows a slow killer.
+    #[serde(default)]
+    #[allow(dead_code, reason = "only `tests/it` checks it")]
+    pub(crate) keeps_exclusion: bool,
     /// Restricts `find` to Rust or Lua functions with this name.
     pub(crate) function: Option<String>,
     pub(crate) find: String,

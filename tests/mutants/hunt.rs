@@ -44,7 +44,7 @@ pub(crate) fn run(tree: &Tree<'_>, mut mutations: Vec<Mutation<'_>>) -> ExitCode
 }
 
 fn is_virtual(deployment: &str) -> bool {
-    deployment.starts_with("on_")
+    deployment.starts_with("simulated-")
 }
 
 struct Search<'a> {
@@ -58,7 +58,7 @@ impl Search<'_> {
         let seconds = env::var("HUNT_SECONDS").map_or(600, |seconds| seconds.parse().unwrap());
         let count = if is_virtual(self.deployment) { 1 } else { REAL_SEARCHES };
         let searches = (0..count).map(|_| {
-            let mut command = self.command(self.deployment, seconds);
+            let mut command = self.command("no_schedule", seconds);
             let from = RandomState::new().hash_one(0) >> 24;
             command.env("RUNS", "1000000").env("FROM", from.to_string());
             command.envs(mutation.environment());
@@ -80,12 +80,16 @@ impl Search<'_> {
     fn command(&self, test: &str, seconds: u64) -> Command {
         let mut command = Command::new(self.executable);
         if is_virtual(self.deployment) {
-            command.args([test, "--nocapture"]);
+            command.args([test, "--include-ignored", "--nocapture"]);
         }
         command.env("DEPLOYMENT", self.deployment).env("CHAOS_SECONDS", seconds.to_string());
         command.env_remove("SEED").env_remove("FAULT");
         command
     }
+}
+
+fn is_heading(line: &str) -> bool {
+    line.contains("FAILED ") || line.contains("VIOLATION ")
 }
 
 /// Runs the searches at once, until one reports a violation, all have ended, or the time is up.
@@ -99,8 +103,7 @@ fn first_violation(searches: impl Iterator<Item = Command>, seconds: u64) -> Opt
         let (mut child, sender) = (command.spawn().unwrap(), sender.clone());
         let lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
         thread::spawn(move || {
-            let report: String =
-                lines.skip_while(|line| !line.contains("FAILED ")).take(2).collect();
+            let report: String = lines.skip_while(|line| !is_heading(line)).take(2).collect();
             if !report.is_empty() {
                 sender.send(report).ok();
             }

@@ -86,7 +86,7 @@ impl Runner {
     fn command(&self, executables: &Executables, test: &Killer) -> Command {
         let mut command = Command::new(&executables[&test.target]);
         command
-            .args(["--exact", &test.test])
+            .args(["--exact", &test.test, "--include-ignored"])
             .env_remove("SEED")
             .envs(test.seed.map(|seed| ("SEED", seed.to_string())))
             .env("RUST_BACKTRACE", "0")

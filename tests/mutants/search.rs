@@ -12,11 +12,12 @@ pub(crate) const IN_PROCESS: [&str; 3] = ["lib", "sim", "search"];
 /// Searched only for mutants without a recorded target.
 pub(crate) const WITH_SERVERS: [&str; 5] = ["redis", "cli", "hosted", "failover", "etcd"];
 /// Tests that are slow, or that depend on a seed.
-const EXCLUDED: [&str; 6] = [
+const EXCLUDED: [&str; 7] = [
     "fencing::model",
     "::checker_reports_planted",
     "soak::",
     "::no_schedule_",
+    "::a_few_schedules",
     "::same_seed",
     REPLAY,
 ];

@@ -1,14 +1,21 @@
-//! Selects the mutants of a run from `MUTANT` or `GROUP`.
+//! Selects the mutants of a run from `MUTANT`, `FILES` or `GROUP`.
 
-use std::env;
+use std::{env, path::Path};
 
 use crate::{adapters, catalog, root, schema::Mutation};
 
 /// The sample has one of this many mutants that qualify.
 const SAMPLE_STEP: usize = 8;
 
-/// Returns indices into `mutations`. An empty selection is an error, because it would pass.
+/// Returns indices into `mutations`. An empty selection is an error, because it would pass, except
+/// that changed files may have no mutant.
 pub(crate) fn selection(mutations: &[Mutation<'_>]) -> Vec<usize> {
+    if let Ok(files) = env::var("FILES") {
+        let is_listed = |path: &Path| files.lines().any(|file| path == Path::new(file));
+        let all = 0..mutations.len();
+        return all.filter(|index| is_listed(&mutations[*index].site.source.path)).collect();
+    }
+
     let selected = if let Ok(names) = env::var("MUTANT") {
         names.split(',').map(|name| named(mutations, name)).collect()
     } else if let Ok(name) = env::var("GROUP") {

@@ -9,21 +9,6 @@
     reason = "a failing test may panic"
 )]
 
-/// The support modules that do not need Redis.
-#[path = "../support"]
-#[allow(dead_code, unreachable_pub, unnameable_types, reason = "as in `support/mod.rs`")]
-mod support {
-    pub mod process;
-    pub mod postgres;
-    mod link;
-    mod traffic;
-    pub mod proxy;
-    pub mod timing;
-    pub mod headroom;
-
-    const POLL: std::time::Duration = std::time::Duration::from_millis(2);
-}
-
 mod checks;
 mod races;
 mod docs;
@@ -38,6 +23,7 @@ use quorumlock::{
     FencingToken,
     fenced::postgres::tokio_postgres::{Client, IsolationLevel, Transaction},
 };
+use test_support as support;
 
 /// The distinct isolation levels of PostgreSQL.
 const LEVELS: [IsolationLevel; 3] =

@@ -268,6 +268,7 @@ async fn race(server: &Postgres, levels: &'static [IsolationLevel], seed: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn racing_writes_commit_in_token_order() {
     let server = Postgres::start();
     race(&server, &[IsolationLevel::ReadCommitted], 1).await;

@@ -9,13 +9,10 @@
     reason = "a failing test may panic"
 )]
 
-#[path = "../support/mod.rs"]
-mod support;
-#[path = "../support/logs.rs"]
-mod logs;
-
 mod runtime;
 mod backend;
 mod client;
 mod fenced;
 mod manual;
+
+use test_support::{self as support, logs};

@@ -2,8 +2,7 @@
 //!
 //! `RUNS` sets the number of schedules, and `FROM` the first seed. `SEED` replays one schedule.
 //! `LOG=debug` adds the clients' logs, and `TRACE=1` the simulator's messages.
-//! `FAULT=a,b` draws only these faults. With
-//! `CHAOS_OUT=dir`, a search continues after violations, and saves its summary for the results page.
+//! `FAULT=a,b` draws only these faults. `DEPLOYMENT` selects `simulated-redis` or `simulated-store`.
 //! `HISTORIES=dir` saves every history, so that `tests/chaos` can apply a changed checker to them.
 #![allow(
     clippy::unwrap_used,
@@ -18,12 +17,6 @@
     reason = "tests may panic and print diagnostics"
 )]
 
-#[path = "../support"]
-#[allow(dead_code, unreachable_pub, reason = "as in `support/mod.rs`")]
-mod support {
-    pub mod seeds;
-    pub mod timing;
-}
 #[path = "../stores/model.rs"]
 #[allow(dead_code, reason = "the tests of the stores use the rest")]
 mod model;
@@ -36,3 +29,5 @@ mod planting;
 mod schedules;
 mod ledger;
 mod checker;
+
+use test_support as support;

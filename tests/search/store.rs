@@ -87,7 +87,7 @@ impl Store {
             _ => state.chaos = is_on.then(|| (StdRng::seed_from_u64(self.plan.seed), percent)),
         };
         let effects = match name {
-            "exceeded quota" => &[Latency][..],
+            "exceeded quota" => &[Latency, Intermittent][..],
             "random failures" => &[Stall, Intermittent, Reordering],
             "outage" => &[Stall, Refusal],
             _ => &[Stall],

@@ -15,24 +15,10 @@
     reason = "tests may panic and print diagnostics"
 )]
 
-/// Only the helpers that need no server, because the others are not portable.
-#[path = "../support"]
-#[allow(dead_code, unreachable_pub, reason = "as in `support/mod.rs`")]
-mod support {
-    pub mod admit;
-    pub mod conformance;
-    pub mod futures;
-    pub mod own_releases;
-    pub mod seeds;
-    pub mod sim_world;
-    pub mod timing;
-}
-
-#[path = "../support/logs.rs"]
-mod logs;
-
 mod fixture;
 mod types;
 mod backend;
 mod client;
 mod manual;
+
+use test_support::{self as support, logs};

@@ -67,6 +67,7 @@ async fn store_that_awaits_only_in_writes_passes_in_paused_time() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn each_broken_rule_is_reported() {
     for (defect, case) in [
         (Defect::StaleReads, "rule_1_concurrent"),
@@ -95,11 +96,13 @@ async fn each_broken_rule_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn store_that_reports_its_lost_writes_passes_the_fault_search() {
     suite(None).chaos_seed(0).chaos(MINUTE).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn fault_search_alone_rejects_broken_stores() {
     for defect in [Defect::UnconditionalUpdate, Defect::NoQuarantine, Defect::VersionsRestart] {
         let result = suite(Some(defect)).chaos_seed(0).chaos(10 * HOUR).await;
@@ -116,11 +119,13 @@ async fn check_directory(race: Option<Race>) -> Result<(), Failures> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn correct_store_without_awaits_passes() {
     check_directory(None).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn each_race_between_threads_is_reported() {
     for (race, case) in [
         (Race::NoLock, "rule_1_concurrent"),

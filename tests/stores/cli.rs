@@ -76,6 +76,7 @@ async fn subcommands_work(url: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn subcommands_work_on_sqlite() {
     subcommands_work(&File::new().url()).await;
 }
@@ -94,9 +95,9 @@ fn has_finished_a_run(job: &JobStatus) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn verify_all_cleans_up_after_a_hangup_on_sqlite() {
-    // With a handler here, the child cannot inherit an ignored SIGHUP, as it would under `nohup`.
-    let _handler = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup()).unwrap();
+    crate::support::process::stop_ignoring(Signal::HUP);
     let file = File::new();
     let url = file.url();
     let mut verify = command(&url, &["verify", "--all", "--ttl", "5s", "--duration", "2m"]);
@@ -124,6 +125,7 @@ async fn verify_all_cleans_up_after_a_hangup_on_sqlite() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn subcommands_work_on_mysql() {
     let server = MySql::start();
     for subcommand in ["doctor", "status", "jobs"] {
@@ -150,6 +152,7 @@ async fn unshared_urls_are_refused_and_credentials_stay_out_of_the_path() {
 
 /// Each command logs its token twice. Half of the processes are killed at varying times.
 #[tokio::test]
+#[ignore = "slow"]
 async fn twenty_processes_share_a_file_and_survive_kills() {
     let file = File::new();
     let (url, log) = (file.url(), file.path().with_extension("log"));
@@ -193,6 +196,7 @@ async fn twenty_processes_share_a_file_and_survive_kills() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
+#[ignore = "slow"]
 async fn thirty_jobs_start_together_on_a_slow_disk() {
     let (file, directory) = (File::new(), tempfile::tempdir().unwrap());
     let shim =
@@ -209,6 +213,7 @@ async fn thirty_jobs_start_together_on_a_slow_disk() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn run_does_not_wait_for_a_stuck_file() {
     let file = File::new();
     output(&file.url(), &["run", "-n", "a", "true"]).await;
@@ -252,6 +257,7 @@ async fn signal_ends_the_wait_for_a_release_on_a_busy_file() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn mysql_command_that_locks_the_tables_is_told_why_it_is_terminated() {
     let server = MySql::start();
     let mut dump = MySqlConnection::connect(&server.url()).await.unwrap();

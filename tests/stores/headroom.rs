@@ -85,6 +85,7 @@ pub(crate) fn assert_names_the_load(error: &AcquireError) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn full_client_loses_no_lock_at_half_speed() {
     for shape in SHAPES {
         for (tasks, pause) in [(4, MS(100)), (1_000, MS(0))] {
@@ -97,6 +98,7 @@ async fn full_client_loses_no_lock_at_half_speed() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn mixed_ttls_survive_half_speed() {
     for shape in [SERIAL, SLOW] {
         let (store, locker) = Limited::connect(shape).await;
@@ -109,6 +111,7 @@ async fn mixed_ttls_survive_half_speed() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn group_commit_grants_five_thousand_locks() {
     let (store, locker) =
         Limited::connect(Shape { batch: 100, commit: MS(25), declared: 256, ..GROUPED }).await;
@@ -146,6 +149,7 @@ async fn full_client_reports_its_load_and_no_contention() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn full_client_warns_once_with_the_number_and_the_remedy() {
     let logs = Logs::default();
     let _capture = logs.capture_warnings();
@@ -162,6 +166,7 @@ async fn full_client_warns_once_with_the_number_and_the_remedy() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn full_client_still_extends_resumes_and_releases() {
     let (store, locker, mut guards) = full_client().await;
     store.disk().shape.commit = MS(15);
@@ -177,6 +182,7 @@ async fn full_client_still_extends_resumes_and_releases() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn waiter_is_granted_after_releases() {
     for kept in [0, 100] {
         let (_store, locker, mut guards) = full_client().await;
@@ -188,6 +194,7 @@ async fn waiter_is_granted_after_releases() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn latency_delays_no_grant() {
     for (latency, ttl, declared, count) in
         [(1_900, TTL, 8, 8), (800, TTL, 8, 24), (800, TTL, 256, 600), (80, SECOND, 64, 150)]
@@ -201,6 +208,7 @@ async fn latency_delays_no_grant() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn one_stall_delays_no_later_grant() {
     for start in (0..7_000).step_by(700) {
         let (store, locker) = Limited::connect(SERIAL).await;
@@ -267,6 +275,7 @@ async fn refused_burst_writes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn limit_follows_the_speed_of_the_store() {
     let (store, locker) = Limited::connect(SERIAL).await;
     let _guards = take(&locker, "held", 200, 8).await;

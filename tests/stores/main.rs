@@ -11,11 +11,6 @@
     reason = "a failing test may panic"
 )]
 
-#[path = "../support/mod.rs"]
-mod support;
-#[path = "../support/logs.rs"]
-mod logs;
-
 mod model;
 mod directory;
 mod broken;
@@ -41,3 +36,5 @@ mod sqlite;
 mod mysql;
 #[cfg(all(feature = "cli", feature = "mysql", feature = "sqlite"))]
 mod cli;
+
+use test_support::{self as support, logs};

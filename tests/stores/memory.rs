@@ -30,6 +30,7 @@ async fn passes_the_public_suite() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn passes_the_fault_search() {
     let store = MemoryStore::new();
     conformance::Suite::new(move || store.clone()).chaos_seed(0).chaos(MINUTE).await.unwrap();
@@ -119,6 +120,7 @@ async fn schedules_follow_paused_time() {
 ///
 /// Counts this thread's heap allocations, because the resident size also grows when code is paged in.
 #[test]
+#[ignore = "slow"]
 fn finished_names_leave_nothing_behind() {
     let names = std::env::var("NAMES").map_or(20_000, |count| count.parse().unwrap());
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();

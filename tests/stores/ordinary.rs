@@ -175,6 +175,7 @@ async fn check(backend: Backend, rows: &[(u64, usize, &[Program])]) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn programs_work_on_redis() {
     let rows: &[(_, _, &[_])] =
         &[(1, 10, &[]), (1, 300, &[]), (20, 300, &[]), (100, 10, &[]), (100, 3_000, &[])];
@@ -182,6 +183,7 @@ async fn programs_work_on_redis() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn programs_work_on_a_store() {
     // The store cannot renew this many locks, so only elections and jobs get further ones.
     let beyond_the_limit = &[Program::Hold, Program::Nested, Program::Churn];

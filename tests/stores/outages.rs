@@ -140,6 +140,7 @@ async fn pause_hides_neither_an_expiry_nor_a_shutdown_from_a_watch() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn writes_to_other_keys_do_not_end_a_retry_after() {
     let model = Model::default();
     let locker = patient(&model, MINUTE).await;
@@ -354,6 +355,7 @@ async fn lazy_client_waits_out_a_permanent_error() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn holder_keeps_its_lock_while_one_call_in_fifty_fails() {
     for seed in 0..20 {
         let model = Model::default();

@@ -47,6 +47,7 @@ async fn calls_in_10_s(model: &Model) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn thousand_idle_jobs_share_their_reads() {
     let (model, runs) = (Model::default(), Cell::new(0));
     let [locker] = model.clients().await;

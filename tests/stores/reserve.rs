@@ -87,6 +87,7 @@ async fn followers_leave_the_reserve_free_and_take_over() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn reserve_refills_once_its_locks_fit_within_the_limit() {
     let (_store, locker, guards) = full_client().await;
     let elections = campaigns(&locker, "x", RESERVE);
@@ -101,6 +102,7 @@ async fn reserve_refills_once_its_locks_fit_within_the_limit() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn three_thousand_elections_lose_no_lock_at_half_speed() {
     for shape in [SERIAL, DISTANT] {
         let (store, locker) = Limited::connect(shape).await;

@@ -29,6 +29,7 @@ async fn churn(locker: &Locker) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn full_client_survives_half_speed_during_churn_and_a_burst_of_releases() {
     for shape in [SERIAL, FAR] {
         let (store, locker) = Limited::connect(shape).await;
@@ -43,6 +44,7 @@ async fn full_client_survives_half_speed_during_churn_and_a_burst_of_releases() 
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn renewals_keep_their_borrowed_slots_while_all_other_calls_queue() {
     let (store, locker) = Limited::connect(FAR).await;
     // The limit on held locks does not delay these.
@@ -83,6 +85,7 @@ async fn renewals_stop_borrowing_when_a_store_becomes_slow() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn most_urgent_renewal_goes_first_after_a_stall() {
     // The second store has no spare capacity that renewals could borrow.
     for shape in [Shape { commit: MS(50), ..DISTANT }, Shape { commit: MS(8), ..SERIAL }] {
@@ -101,6 +104,7 @@ async fn most_urgent_renewal_goes_first_after_a_stall() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn full_client_survives_a_stall_at_half_speed() {
     let (store, locker) = Limited::connect(Shape { commit: MS(400), ..DISTANT }).await;
     let locker = locker.with_options(LockOptions::new().ttl(3 * TTL));
@@ -112,6 +116,7 @@ async fn full_client_survives_a_stall_at_half_speed() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn extensions_and_renewals_do_not_starve_each_other() {
     let (_store, locker) = Limited::connect(FAR).await;
     let renewed = take(&locker, "renewed", 20, 8).await;

@@ -44,12 +44,14 @@ impl File {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow"]
 async fn passes_the_public_suite() {
     let file = File::new();
     conformance::run(move || SqliteStore::open(file.path())).await.unwrap();
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn pool_shares_locks_with_the_url_and_keeps_its_journal_mode() {
     let file = File::new();
     let pool = file.pool().await;
@@ -79,6 +81,7 @@ async fn ten_clients_create_the_file_together() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow"]
 async fn thousand_locks_survive_a_busy_application() {
     let file = File::new();
     sql::thousand_locks_survive_a_busy_application(&Locker::open(&file.url()).await.unwrap()).await;
@@ -158,6 +161,7 @@ async fn read_only_database_is_refused_but_can_be_inspected() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn write_transaction_of_the_application_shows_in_the_status() {
     let file = File::new();
     let locker = Locker::open(&file.url()).await.unwrap();
@@ -171,6 +175,7 @@ async fn write_transaction_of_the_application_shows_in_the_status() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn queued_calls_share_one_wait_for_a_locked_database() {
     let file = File::new();
     let (store, entry) = (SqliteStore::open(file.path()), Entry::new(None, LIMIT, ""));

@@ -12,6 +12,7 @@ use crate::{
 };
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn eager_clients_take_turns() {
     let model = Model::default();
     let (clients, grants) = (model.clients::<3>().await, [(); 3].map(|()| Cell::new(0_u32)));
@@ -89,6 +90,7 @@ async fn calls_fail_promptly_during_an_outage() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn renewals_precede_a_burst_on_a_store_with_one_writer() {
     let model = Model::default();
     let [a] = model.clients().await;

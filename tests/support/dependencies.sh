@@ -144,14 +144,14 @@ clean_up_installation() {
 
 # Installs packages without starting or enabling their services, which Debian does by default.
 install_with_apt() {
-    local service=$1
+    local package
     if [[ ! -e /usr/sbin/policy-rc.d ]]; then
         policy_file=/usr/sbin/policy-rc.d
         printf '#!/bin/sh\nexit 101\n' | as_root tee "$policy_file" >/dev/null
         as_root chmod 755 "$policy_file"
     fi
     # Stop the PostgreSQL package from creating a default cluster.
-    if [[ $1 == postgresql ]]; then
+    if [[ " $* " == *" postgresql "* ]]; then
         cluster_file=/etc/postgresql-common/createcluster.d/quorumlock.conf
         as_root mkdir -p "${cluster_file%/*}"
         echo 'create_main_cluster = false' | as_root tee "$cluster_file" >/dev/null
@@ -160,9 +160,13 @@ install_with_apt() {
     as_root apt-get update || true
     as_root env DEBIAN_FRONTEND=noninteractive \
         apt-get install -y --no-install-recommends "$@" || return
-    case $service in etcd-server | mariadb-server) service=${service%-server} ;; esac
-    # Some packages have no service.
-    if [[ -d /run/systemd/system ]]; then as_root systemctl disable "$service" || true; fi
+    [[ -d /run/systemd/system ]] || return 0
+    for package; do
+        case $package in
+            redis-server | postgresql | pgbouncer) as_root systemctl disable "$package" || true ;;
+            etcd-server | mariadb-server) as_root systemctl disable "${package%-server}" || true ;;
+        esac
+    done
 }
 
 # Installs the packages after the first argument with manager $1.
@@ -200,6 +204,14 @@ take_from_image() {
 install_missing() {
     local manager=$1 dependency choice
     say "will install with $manager: $missing"
+    # One call is much faster, but fails as a whole if the system lacks one of the packages.
+    if [[ $manager == apt-get && $missing == *" "* ]]; then
+        choice=$(for dependency in $missing; do packages "$manager" "$dependency"; done)
+        # shellcheck disable=SC2086 # one argument for each package
+        install_packages "$manager" ${choice//,/ } || true
+        clean_up_installation
+        find_missing
+    fi
     for dependency in $missing; do
         for choice in $(packages "$manager" "$dependency"); do
             # shellcheck disable=SC2086 # one argument for each package

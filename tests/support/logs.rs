@@ -1,8 +1,4 @@
 //! Captures `tracing` output.
-//!
-//! Suites include this file by path, because the benchmarks share `mod.rs` and do not depend on
-//! `tracing-subscriber`.
-#![allow(dead_code, reason = "each test crate uses the part it needs")]
 
 use std::{
     io, mem,
@@ -21,41 +17,41 @@ use tracing_subscriber::{
 
 /// Captured events, each formatted as `LEVEL message field=value`.
 #[derive(Clone, Default)]
-pub(crate) struct Logs(Arc<Mutex<Vec<String>>>);
+pub struct Logs(Arc<Mutex<Vec<String>>>);
 
 impl Logs {
     /// Captures the library's events of at least this severity, on this thread and until the guard
     /// is dropped.
-    pub(crate) fn capture(&self, level: Level) -> DefaultGuard {
+    pub fn capture(&self, level: Level) -> DefaultGuard {
         let filter =
             filter_fn(move |metadata| is_library_event(metadata) && *metadata.level() <= level);
         set_default(self.subscriber().with(filter))
     }
 
     /// Like [`capture`](Self::capture), for warnings only.
-    pub(crate) fn capture_warnings(&self) -> DefaultGuard {
+    pub fn capture_warnings(&self) -> DefaultGuard {
         let filter =
             filter_fn(|metadata| is_library_event(metadata) && *metadata.level() == Level::WARN);
         set_default(self.subscriber().with(filter))
     }
 
     /// Captures the events and spans of all crates and threads. A process can do this only once.
-    pub(crate) fn capture_globally(&self) {
+    pub fn capture_globally(&self) {
         set_global_default(self.subscriber()).unwrap();
     }
 
     /// Captures the library's events on all threads. A process can do this only once.
-    pub(crate) fn capture_library_globally(&self) {
+    pub fn capture_library_globally(&self) {
         set_global_default(self.subscriber().with(filter_fn(is_library_event))).unwrap();
     }
 
     /// Returns the events so far.
-    pub(crate) fn messages(&self) -> Vec<String> {
+    pub fn messages(&self) -> Vec<String> {
         self.0.lock().unwrap().clone()
     }
 
     /// Removes and returns the events so far.
-    pub(crate) fn take(&self) -> Vec<String> {
+    pub fn take(&self) -> Vec<String> {
         mem::take(&mut self.0.lock().unwrap())
     }
 

@@ -10,7 +10,7 @@ pub fn number(variable: &str) -> Option<u64> {
     env::var(variable).ok().map(|text| text.parse().expect("a number"))
 }
 
-/// Selects the length of a search: short in a debug build, and long in the release build of `.ci/run --full`.
+/// Selects the length of a search: short in a debug build, and long in a release build.
 pub const fn short_or_long<T: Copy>(short: T, long: T) -> T {
     if cfg!(debug_assertions) { short } else { long }
 }

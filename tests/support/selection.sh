@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# Leaves out the tests whose dependencies are in `$missing`. Sourced by `tests/run`.
-# shellcheck disable=SC2154 # dependencies.sh sets `missing`
+# Selects the tests of `$tier`, without those whose dependencies are in `$missing`. Sourced by `tests/run`.
+# shellcheck disable=SC2154 # the other scripts set these variables
 
 # Prints the tests that need dependency $1. `SUITE` is a whole test binary, `SUITE/TEXT` is its tests
 # whose names contain TEXT, and `/TEXT` is such tests in any binary.
@@ -71,6 +71,11 @@ runnable_filter() {
 run_nextest() {
     local command=(cargo nextest run --profile suite --workspace "$(feature_option)")
     local runnable is_filtered=no
+    export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((4 * $(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)))}
+    case $tier in
+        all | selected) command+=(--run-ignored all) ;;
+        slow) command+=(--run-ignored only) ;;
+    esac
     if [[ -n $missing ]]; then
         runnable=$(runnable_filter)
         while [[ $# != 0 && $1 != -- ]]; do
@@ -91,18 +96,32 @@ run_nextest() {
     run "${command[@]}" "$@"
 }
 
+run_cargo_test() {
+    [[ " $* " == *" -- "* ]] || set -- "$@" --
+    case $tier in
+        all | selected) set -- "$@" --include-ignored ;;
+        slow) set -- "$@" --ignored ;;
+    esac
+    run cargo test --workspace "$(feature_option)" "$@"
+}
+
+count_slow_tests() {
+    cargo test --workspace "$(feature_option)" --tests -- --list --ignored 2>/dev/null |
+        awk '/: test$/ { count++ } END { print count + 0 }'
+}
+
 # Runs `cargo test` with the arguments after the first, on the tests of suite $1 that can run.
 run_suite() {
     local suite=$1 entry
     shift
-    set -- cargo test --workspace "$(feature_option)" --no-fail-fast "$@" --
+    set -- --no-fail-fast "$@" --
     for entry in $(skipped_tests); do
         case $entry in
             "$suite") return 0 ;;
             "$suite"/* | /*) set -- "$@" --skip "${entry#*/}" ;;
         esac
     done
-    run "$@"
+    run_cargo_test "$@"
 }
 
 # Runs one suite at a time, because `--skip` would apply to every binary of a `cargo test` command.
@@ -135,7 +154,7 @@ run_quick_tests() {
     fi
 
     report_skipped
-    say "left out: the suites that use servers or SQLite, the fault search and the doctests"
-    if [[ $status == 0 ]]; then say "PASSED: the quick tests"; else say "FAILED with status $status"; fi
+    say "left out: the slow tier, the suites that use servers or SQLite, the fault search and the doctests"
+    if [[ $status == 0 ]]; then say "PASSED: quick tests"; else say "FAILED with status $status"; fi
     return "$status"
 }

@@ -11,13 +11,8 @@ use std::{
 
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
 use quorumlock::{LockOptions, Locker, NodeState};
+use test_support::{Fleet, eventually};
 use tokio::runtime::Runtime;
-
-/// Server fixtures shared with the library's tests.
-#[path = "../../../tests/support/mod.rs"]
-mod support;
-
-use support::{Fleet, eventually};
 
 /// The fleet sizes to measure.
 const MASTERS: [usize; 3] = [1, 3, 5];

@@ -51,14 +51,12 @@ mod uncontended;
 mod wide_area;
 mod zones;
 mod zones_load;
-/// Server and proxy fixtures shared with the library's tests.
-#[path = "../../../tests/support/mod.rs"]
-mod support;
 
 use dataset::Dataset;
 use error::Failure;
 use plan::Plan;
 use results::Run;
+use test_support as support;
 
 /// The extra time that a full run may spend avoiding background load.
 const RETRY_BUDGET: Duration = Duration::from_secs(20);

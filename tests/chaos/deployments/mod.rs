@@ -9,8 +9,6 @@ mod sqlite;
 
 use quorumlock::conformance::chaos::{Deployment, Plan, Setting, workload::Role};
 
-pub(crate) use self::failover::SHARDED;
-
 /// Running servers, which stop when they are dropped.
 pub(crate) trait Servers: Deployment {
     /// Returns the URLs for a new client.
@@ -34,7 +32,7 @@ pub(crate) fn all() -> Vec<Kind> {
         postgres::KINDS,
         mysql::KINDS,
         sqlite::KINDS,
-        &[SHARDED],
+        &[failover::SHARDED],
     ]
     .concat()
 }

@@ -16,8 +16,6 @@
     reason = "tests may panic and print progress"
 )]
 
-#[path = "../../support/mod.rs"]
-mod support;
 #[path = "../bank.rs"]
 mod bank;
 #[path = "../worker.rs"]
@@ -44,6 +42,7 @@ use std::{
 };
 
 use quorumlock::conformance::chaos::{self, Audit, History, Plan, Profile, Recipe};
+use test_support as support;
 use tokio::{
     runtime,
     signal::unix::{SignalKind, signal},

@@ -1,10 +1,6 @@
-//! Replaces the calls of the workload that version 0.1.5 lacks.
+//! Replaces the calls of the workload that the previous release lacks.
 
-use crate::{AcquireError, AllGuard, FencedGuard, Holder, LeadError, LockGuard, Locker};
-
-pub(super) fn is_ready_for(locker: &Locker, _name: &str) -> bool {
-    locker.is_ready()
-}
+use crate::{FencedGuard, LeadError, Locker};
 
 pub(super) async fn lead_partitions(
     locker: &Locker,
@@ -12,22 +8,5 @@ pub(super) async fn lead_partitions(
     count: usize,
     term: impl AsyncFn(&FencedGuard) + Copy,
 ) -> Result<(), LeadError> {
-    locker.lead_with(&format!("{name}#partition-0"), term).await
-}
-
-pub(super) async fn revoke(locker: &Locker, name: &str, holder: &Holder) {
-    unreachable!("only a current client revokes");
-}
-
-pub(super) async fn permits(
-    locker: &Locker,
-    name: &str,
-    permits: usize,
-    wanted: usize,
-) -> Result<AllGuard, AcquireError> {
-    unreachable!("a released client takes single permits")
-}
-
-pub(super) async fn downgrade(locker: &Locker, writer: FencedGuard) -> Option<LockGuard> {
-    None
+    locker.lead_partitions(name, count, async |guard, _| term(guard).await).await.map(drop)
 }

@@ -1,4 +1,4 @@
-//! Today's worker and workload on version 0.1.5 of the library. `build` compiles this crate.
+//! Today's worker and workload on the previous release of the library. `build` compiles this crate.
 //!
 //! The crate takes the library's name, and adds the parts of `conformance::chaos` that a client needs.
 #![allow(warnings, reason = "the modules are linted in their own crates")]

@@ -18,6 +18,7 @@ fn assert_admit(fleet: &Fleet, options: &[&str], status: i32, message: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn admit_ends_the_quarantine_that_doctor_reports() {
     let fleet = Fleet::start(1);
     let is_reported = || text(&run(&fleet, &["doctor"]).stdout).contains("quorumlock fleet admit");

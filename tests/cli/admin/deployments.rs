@@ -45,6 +45,7 @@ async fn assert_lists_and_frees(url: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn who_free_and_doctor_use_a_separate_sentinel_password() {
     let master = Server::with_args(&["--requirepass", "master-secret", "--appendonly", "yes"]);
     let sentinel = Server::sentinel(&format!(
@@ -72,6 +73,7 @@ async fn who_free_and_doctor_use_a_separate_sentinel_password() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn who_without_a_name_lists_the_locks_of_a_cluster() {
     let cluster = Cluster::manual(3);
     // Neither seed in the URL is the master of the locks' slot.
@@ -100,6 +102,7 @@ fn doctor_warns_of_a_slow_failover_and_of_a_url_that_bypasses_the_sentinels() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_long_ttl_is_named_by_doctor_and_by_the_next_quarantine() {
     let server = Server::with_args(&["--appendonly", "yes"]);
     let url = server.url();

@@ -47,6 +47,7 @@ fn missing_lock_on_a_quarantined_node_may_be_reclaimed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn free_requires_confirmation() {
     let fleet = Fleet::start(3);
     assert_eq!(
@@ -69,6 +70,7 @@ fn free_requires_confirmation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn free_releases_a_cluster_lock() {
     let cluster = Cluster::start();
     let quorumlock = |args: &[&str]| {
@@ -86,6 +88,7 @@ fn free_releases_a_cluster_lock() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn status_lists_voting_nodes() {
     let fleet = Fleet::start(3);
     assert!(run(&fleet, &["run", "job", "true"]).status.success(), "the nodes are no strangers");

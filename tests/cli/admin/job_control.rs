@@ -19,6 +19,8 @@ fn jobs(fleet: &Fleet, args: &str) -> Output {
 #[test]
 fn request_is_cancelled_and_the_job_removed() {
     let fleet = Fleet::start(1);
+    // Until the new server votes, a command cannot know that the job does not exist.
+    assert!(run(&fleet, &["run", "other", "true"]).status.success());
     for action in ["cancel job", "remove job"] {
         assert_eq!(jobs(&fleet, action).status.code(), Some(1), "{action}");
     }
@@ -54,6 +56,7 @@ fn quarantine_is_named_and_a_pause_is_stored() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stored_error_describes_how_the_command_ended() {
     for (args, error) in [
         (&["--", "sh", "-c", "kill -9 $$"][..], "the command was terminated by signal 9"),

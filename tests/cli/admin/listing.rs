@@ -7,6 +7,7 @@ fn status(fleet: &Fleet, args: &[&str]) -> i32 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn inspection_leaves_fresh_servers_unclaimed() {
     let fleet = Fleet::with_args(3, &["--appendonly", "yes"]);
     for nodes in [fleet[0].url(), fleet.urls().join(",")] {
@@ -73,6 +74,7 @@ fn who_shows_permits_and_manual_keys_without_scan() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn jobs_reset_needs_the_lock_and_every_node() {
     let fleet = Fleet::start(3);
     let runs = || run(&fleet, &["run", "--once-per", "1h", "report", "echo"]).stdout == b"\n";
@@ -93,6 +95,7 @@ fn jobs_reset_needs_the_lock_and_every_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn jobs_shows_and_controls_a_scheduled_job() {
     let fleet = Fleet::start(1);
     for action in ["pause", "resume", "run", "status"] {

@@ -18,6 +18,7 @@ fn job_records(fleet: &Fleet) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn status_shows_when_job_records_are_copied() {
     let fleet = Fleet::start(3);
     assert_eq!(job_records(&fleet), "copied");

@@ -171,6 +171,7 @@ async fn retired_node_names_the_database_and_prefix_of_its_successors() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn move_back_from_a_lost_fleet_names_the_way_out() {
     let (first, second) = (Fleet::start(1), Fleet::start(1));
     run_job(&first.urls()).await;
@@ -185,6 +186,7 @@ async fn move_back_from_a_lost_fleet_names_the_way_out() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn interrupted_reset_is_repeated_with_the_same_lists() {
     let fleet = Fleet::start(3);
     let urls = fleet.urls();

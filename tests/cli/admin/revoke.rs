@@ -15,6 +15,7 @@ fn plant(fleet: &Fleet, name: &str, identity: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn revoke_ends_the_command_and_waits_for_the_expiry() {
     let fleet = Fleet::start(1);
     let mut held = Held::start(&fleet, &[], "echo $$ >pids; exec sleep 60", 1);
@@ -31,6 +32,7 @@ fn revoke_ends_the_command_and_waits_for_the_expiry() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn revoke_fails_if_the_holder_restores_its_key_after_a_restart() {
     let fleet = Fleet::start(1);
     plant(&fleet, "job", "pod-1");

@@ -38,6 +38,7 @@ fn used_cluster() -> (Cluster, String) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reports_cover_every_shard_and_name_a_dead_one() {
     let (cluster, url) = used_cluster();
     succeed(&url, &["status"]);
@@ -70,6 +71,7 @@ fn reports_cover_every_shard_and_name_a_dead_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fleet_admit_covers_every_shard_and_fleet_reset_is_refused() {
     let (cluster, url) = used_cluster();
     for name in NAMES {

@@ -16,6 +16,7 @@ use crate::{
 };
 
 fn start(fleet: &Fleet) -> Child {
+    crate::support::process::stop_ignoring(Signal::INT);
     let mut command = quorumlock(fleet, &["verify", "--json", "--duration", "1m"]);
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
@@ -37,6 +38,7 @@ fn locks(server: &Server) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn verify_passes_while_a_minority_fails() {
     let fleet = Fleet::start(3);
     let verify = start(&fleet);
@@ -88,6 +90,7 @@ fn assert_well_formed(svg: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn verify_all_passes_and_cleans_up_without_scan() {
     let (fleet, folder) = (Fleet::start(1), tempfile::tempdir().unwrap());
     let (url, config) = (user_url(&fleet[0], "locks", &[]), folder.path().join("config.toml"));
@@ -108,6 +111,7 @@ fn verify_all_passes_and_cleans_up_without_scan() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn verify_all_fails_and_plots_if_a_lock_key_is_deleted() {
     let (fleet, folder) = (Fleet::start(1), tempfile::tempdir().unwrap());
     let plot = folder.path().join("plot.svg");

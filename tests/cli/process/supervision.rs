@@ -27,6 +27,7 @@ fn delete_locks(fleet: &Fleet) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn exit_status_reports_the_outcome() {
     let fleet = Fleet::start(1);
     let status = |args: &[&str]| run(&fleet, args).status.code().unwrap();
@@ -53,6 +54,7 @@ fn exit_status_reports_the_outcome() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn permits_limit_concurrent_commands() {
     let fleet = Fleet::start(1);
     let held = || Held::start(&fleet, &["--permits", "2"], "echo $$ >pids; exec sleep 60", 1);
@@ -68,6 +70,7 @@ fn permits_limit_concurrent_commands() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lock_loss_terminates_the_command_and_its_children() {
     let fleet = Fleet::start(3);
     let gentle = "
@@ -87,6 +90,7 @@ fn lock_loss_terminates_the_command_and_its_children() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn command_stops_before_expiry_when_nodes_are_unresponsive() {
     let fleet = Fleet::start(3);
     let mut held = stubborn(&fleet);
@@ -104,6 +108,7 @@ async fn command_stops_before_expiry_when_nodes_are_unresponsive() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_command_does_not_outlive_the_lock_of_a_killed_or_stopped_quorumlock() {
     let fleet = Fleet::start(3);
     for deadly in [Signal::KILL, Signal::STOP] {
@@ -185,6 +190,7 @@ fn reelected_leader_restarts_its_command() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_command_runs_once_in_each_period_if_it_succeeds() {
     let fleet = Fleet::start(3);
     let once = |options: &[&str], script| {

@@ -80,6 +80,7 @@ fn pager_reads_the_terminal_while_the_command_runs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn suspended_command_resumes_or_ends_before_its_lock() {
     let fleet = Fleet::start(1);
     let mut terminal = Terminal::open(&fleet);

@@ -105,6 +105,7 @@ fn max_hold_allows_the_full_time_and_keeps_the_lock_during_termination() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn surprising_outcomes_print_one_escaped_line() {
     let fleet = Fleet::start(1);
     for (script, expected) in [

@@ -52,6 +52,7 @@ fn has_completion_record(fleet: &Fleet) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn outage_and_rejected_password_are_reported_and_the_file_is_reread() {
     let fleet = Fleet::with_args(1, &["--user", "app", "on", ">old-secret", "~*", "&*", "+@all"]);
     let config = "username = 'app'\npassword_file = 'secret'";
@@ -118,7 +119,9 @@ fn command_that_cannot_start_is_refused_without_a_server() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn signal_that_the_command_survived_does_not_end_the_candidacy() {
+    support::process::stop_ignoring(Signal::HUP);
     for args in [LEAD, CRON] {
         let fleet = Fleet::start(1);
         let held = start(&fleet, args, "", WORKER);
@@ -131,6 +134,7 @@ fn signal_that_the_command_survived_does_not_end_the_candidacy() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sigterm_ends_the_candidacy_even_if_the_lock_is_lost_first() {
     let fleet = Fleet::start(1);
     let script =
@@ -172,6 +176,7 @@ fn run_that_outlasts_the_drain_is_not_complete() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn first_run_is_caught_up_when_the_server_is_late() {
     let fleet = Fleet::start(1);
     fleet[0].kill();

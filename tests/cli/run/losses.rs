@@ -20,6 +20,7 @@ fn stderr_after(options: &[&str], fault: impl FnOnce(&Server)) -> (String, Strin
 }
 
 #[test]
+#[ignore = "slow"]
 fn freed_lock_is_named_as_the_cause() {
     for options in [&[][..], &["--once-per", "1h"]] {
         let (stderr, _) = stderr_after(options, |server| {
@@ -30,6 +31,7 @@ fn freed_lock_is_named_as_the_cause() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unresponsive_server_is_named_as_the_cause() {
     let (stderr, address) = stderr_after(&[], Server::freeze);
     assert!(stderr.contains(&format!(r#""job" could not be renewed [{address}: "#)), "{stderr}");

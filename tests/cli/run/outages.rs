@@ -21,6 +21,7 @@ fn echo(fleet: &Fleet, options: &[&str], mode: &[&str]) -> Command {
 }
 
 #[test]
+#[ignore = "slow"]
 fn run_without_waiting_outlasts_the_quarantine() {
     thread::scope(|scope| {
         for mode in MODES {
@@ -58,6 +59,7 @@ fn signal_interrupts_the_wait_for_a_quarantine() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn command_survives_a_stall_of_a_third_of_the_ttl() {
     let fleet = Fleet::start(1);
     let script = "echo $$ >pids; until [ -e done ]; do sleep 0.1; done";
@@ -74,6 +76,7 @@ fn command_survives_a_stall_of_a_third_of_the_ttl() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn zero_wait_still_allows_the_handshake_with_a_distant_server() {
     let fleet = Fleet::start(1);
     assert!(run(&fleet, &["run", "setup", "true"]).status.success());
@@ -84,6 +87,7 @@ fn zero_wait_still_allows_the_handshake_with_a_distant_server() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lead_and_wait_outlast_an_outage_but_not_a_wrong_password() {
     let fleet = Fleet::start(1);
     fleet[0].kill();
@@ -103,6 +107,7 @@ fn lead_and_wait_outlast_an_outage_but_not_a_wrong_password() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn waiting_run_reports_a_server_that_refuses_writes() {
     let fleet = Fleet::start(1);
     assert!(run(&fleet, &["run", "setup", "true"]).status.success());

@@ -12,6 +12,7 @@ fn run(host: &str, server: &Server, options: &[&str]) -> Output {
 
 #[test]
 #[cfg(target_os = "linux")]
+#[ignore = "slow"]
 fn run_waits_for_a_young_server_within_its_limit() {
     // This resolves to 127.0.0.1, but the client takes it for a host name.
     const REMOTE: &str = "127.1";

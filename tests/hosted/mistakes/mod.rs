@@ -65,6 +65,7 @@ fn master_with_replicas() -> [Server; 3] {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn replicas_are_listed() {
     let [master, first, second] = &master_with_replicas();
     assert_advice_works(&[
@@ -100,6 +101,7 @@ async fn sentinel_is_misaddressed() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn cluster_is_misaddressed() {
     let server = Server::with_args(&["--cluster-enabled", "yes"]);
     form_cluster(&server);

@@ -33,6 +33,7 @@ async fn reset(master: &Server, old: &str) -> Result<usize, ResetError> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn reset_recovers_from_a_marker_that_lists_replicas() {
     let [master, first, second] = &master_with_replicas();
     let mistaken = list(&[master, first, second]);
@@ -76,6 +77,7 @@ async fn reset_refuses_replicas_that_may_stand_for_the_old_fleet() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn most_listed_nodes_are_down() {
     let [server, first, second] = &[(); 3].map(|()| Server::start());
     first.kill();

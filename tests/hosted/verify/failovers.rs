@@ -53,11 +53,13 @@ fn redis(old_master: OldMaster) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn redis_split_brain_fails() {
     redis(OldMaster::StaysWritable);
 }
 
 #[test]
+#[ignore = "slow"]
 fn redis_split_brain_fails_if_it_only_affects_recent_locks() {
     let master = Server::with_args(&["--repl-diskless-sync-delay", "0"]);
     let replica = replica_of(&master);
@@ -81,13 +83,14 @@ fn redis_split_brain_fails_if_it_only_affects_recent_locks() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn redis_failover_passes() {
     redis(OldMaster::Stops);
 }
 
 #[cfg(feature = "postgres")]
 fn postgres(old_master: OldMaster) {
-    use crate::postgres_server::{Postgres, url_of};
+    use crate::support::postgres::{Postgres, url_of};
 
     let primary = Postgres::start();
     let address = Proxy::start(primary.port());
@@ -104,12 +107,14 @@ fn postgres(old_master: OldMaster) {
 
 #[cfg(feature = "postgres")]
 #[test]
+#[ignore = "slow"]
 fn postgres_split_brain_fails() {
     postgres(OldMaster::StaysWritable);
 }
 
 #[cfg(feature = "postgres")]
 #[test]
+#[ignore = "slow"]
 fn postgres_failover_passes() {
     postgres(OldMaster::Stops);
 }
@@ -139,6 +144,7 @@ fn mysql<T>(old_master: OldMaster, check: impl FnOnce([Verify; 2]) -> T) -> T {
 // another client takes them. The verdict is then inconclusive, but never a pass.
 #[cfg(feature = "mysql")]
 #[tokio::test]
+#[ignore = "slow"]
 async fn mysql_split_brain_fails() {
     use crate::support::{
         holds_within,
@@ -163,6 +169,7 @@ async fn mysql_split_brain_fails() {
 
 #[cfg(feature = "mysql")]
 #[test]
+#[ignore = "slow"]
 fn mysql_failover_passes() {
     mysql(OldMaster::Stops, |tests| assert_verdicts(tests, OldMaster::Stops));
 }

@@ -12,6 +12,7 @@ fn records(server: &Server) -> BTreeSet<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lost_lock_without_a_fault_is_inconclusive() {
     let server = Server::start();
     // With this TTL, the stalls of a busy machine are too short to explain a loss.
@@ -33,6 +34,7 @@ fn lost_lock_without_a_fault_is_inconclusive() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn repeated_job_without_a_fault_is_inconclusive() {
     let server = Server::start();
     let mut test = Verify::start(&server.url(), &["--all"]);
@@ -52,6 +54,7 @@ fn repeated_job_without_a_fault_is_inconclusive() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn observed_data_loss_explains_a_repeated_job() {
     let server = Server::start();
     let mut test = Verify::start(&server.url(), &["--all", "--json"]);

@@ -23,6 +23,7 @@ struct Verify {
 
 impl Verify {
     fn start(nodes: &str, args: &[&str]) -> Self {
+        crate::support::process::stop_ignoring(Signal::INT);
         let directory = tempfile::tempdir().unwrap();
         // On a busy machine, the default timeout would add faults.
         fs::write(directory.path().join("config.toml"), "node_timeout = 2").unwrap();

@@ -4,6 +4,7 @@ use super::{AVAILABLE, FAILED, INCONCLUSIVE, PASSED, Verify};
 use crate::support::{Fleet, Proxy, Server, timing::assert_meets_deadline};
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn each_change_of_a_node_is_reported_once() {
     assert_meets_deadline(async || restart_one_node()).await;
 }
@@ -39,6 +40,7 @@ fn restart_one_node() -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn outage_at_the_end_names_its_cause() {
     let server = Server::start();
     let mut test = Verify::start(&server.url(), &["--json"]);
@@ -52,6 +54,7 @@ fn outage_at_the_end_names_its_cause() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn outage_of_new_clients_at_the_end_is_inconclusive() {
     let server = Server::start();
     let mut test = Verify::start(&server.url(), &["--json"]);
@@ -66,6 +69,7 @@ fn outage_of_new_clients_at_the_end_is_inconclusive() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn overlap_on_an_empty_local_server_fails_and_names_the_option() {
     let old = Server::start();
     let empty = Server::start();

@@ -93,12 +93,14 @@ fn tokens_are_safe_on_two_four_and_five_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tokens_survive_duplicate_acquire() {
     let variant = Variant { resent: true, ..Variant::production("Hd acquire sent twice") };
     holds::<3, 2>(variant, u64::from(DEEP_SEARCH));
 }
 
 #[test]
+#[ignore = "slow"]
 fn later_holder_has_a_larger_token() {
     let variant =
         Variant { validity: Some(ValidVotes::OfToken), ..Variant::production("Hv validity") };
@@ -123,6 +125,7 @@ fn checked_raise_allows_any_granted_token() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tokens_survive_counter_expiry_and_repair() {
     let refills = Variant { refills: true, faults: 2, ..Variant::production("") };
     let vanish = Variant { name: "X3f vanishing counters", counters_vanish: true, ..refills };
@@ -133,6 +136,7 @@ fn tokens_survive_counter_expiry_and_repair() {
 
 // A step of 2 covers both cases: a token inside the reserved range and one at its end.
 #[test]
+#[ignore = "slow"]
 fn tokens_are_safe_with_reserved_ranges() {
     let ahead = |variant| Variant { step: 2, ..variant };
     holds_at_max_depth(ahead(Variant::production("Hn max written ahead")), 1);
@@ -216,6 +220,7 @@ fn fast_path_requires_reserved_range() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tokens_survive_durable_crashes() {
     let variant =
         Variant { faults: 2, ..Variant::crash("F5 durable crash", Disk::Durable, Back::AtOnce) };

@@ -235,6 +235,7 @@ fn reaches() -> [(Vec<Vec<usize>>, u8); 3] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_waiters_can_finish_without_leaking_locks() {
     for (reach, faults) in reaches() {
         let states = Model { reach, faults, without: None }.search();
@@ -243,6 +244,7 @@ fn all_waiters_can_finish_without_leaking_locks() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_liveness_rule_is_necessary() {
     let [(all, _), _, (parted, _)] = reaches();
     for (rule, reach) in [

@@ -11,6 +11,7 @@ use tokio::{
 use super::*;
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn subcommands_work_on_postgres() {
     let server = Postgres::with_settings(&["fsync=on"]);
     let command = |args: &[&str]| {

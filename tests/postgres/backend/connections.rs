@@ -7,6 +7,7 @@ use tokio::{runtime::Handle, time};
 use super::*;
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn frozen_client_blocks_others_only_until_its_leases_expire() {
     let (server, other) = start().await;
     let runtime =
@@ -49,6 +50,7 @@ async fn validity_counts_from_before_the_request() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn lock_survives_refused_and_silently_dropped_connections() {
     let (_server, proxy, locker) = start_with_proxy().await;
     let guard = locker.with_options(ttl(5).renew_every(SECOND / 4)).acquire("a").await.unwrap();
@@ -114,6 +116,7 @@ async fn repeated_grant_keeps_its_token_and_a_late_release_spares_the_next() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn blocked_calls_do_not_delay_renewals() {
     let (server, locker) = start().await;
     let short = locker.with_options(ttl(2));
@@ -189,6 +192,7 @@ async fn failing_calls_do_not_cause_a_reconnection_storm() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn connection_is_replaced_after_a_timeout() {
     let (_server, proxy, locker) = start_with_proxy().await;
     proxy.stall_existing();

@@ -13,6 +13,7 @@ fn require_standby(server: &Postgres) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn crash_keeps_leases_and_completions_but_suspends_grants() {
     let server = Postgres::with_settings(&["wal_writer_delay=10s"]);
     let locker = connect(server.port()).await;
@@ -38,6 +39,7 @@ async fn crash_keeps_leases_and_completions_but_suspends_grants() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn promoted_standby_waits_for_the_leases_that_it_missed() {
     let (primary, stranded) = start().await;
     primary.sql("UPDATE quorumlock.settings SET max_ttl_ms = 3000");

@@ -36,6 +36,7 @@ async fn release_finds_a_waiter_whose_position_is_still_committing() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn waiters_for_a_blocked_row_do_not_starve_other_names() {
     let (server, locker) = start().await;
     let _expiring = locker.with_options(ttl(2)).acquire("a").await.unwrap();
@@ -55,6 +56,7 @@ async fn waiters_for_a_blocked_row_do_not_starve_other_names() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn short_lease_does_not_wait_for_the_timeout_of_another_call() {
     for shares_the_batch in [false, true] {
         let server = Postgres::start();

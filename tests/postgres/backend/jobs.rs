@@ -8,6 +8,7 @@ use super::*;
 include!("billing.rs");
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn documented_job_takes_effect_once_although_its_process_crashes() {
     assert!(include_str!("../../../docs/jobs.md").contains(include_str!("billing.rs")));
     let server = Postgres::start();

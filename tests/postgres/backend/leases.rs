@@ -52,6 +52,7 @@ async fn server_limits_the_ttl_and_never_shortens_or_revives_a_lease() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn ten_thousand_locks_are_renewed_over_five_connections() {
     let server = Postgres::start();
     server.sql("CREATE USER app CONNECTION LIMIT 5; GRANT CREATE ON DATABASE postgres TO app");
@@ -78,6 +79,7 @@ async fn ten_thousand_locks_are_renewed_over_five_connections() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn waiters_of_the_largest_semaphore_keep_their_positions() {
     let (server, holder) = start().await;
     let other = connect(server.port()).await;
@@ -93,6 +95,7 @@ async fn waiters_of_the_largest_semaphore_keep_their_positions() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn queued_acquisitions_stop_when_renewals_leave_no_room() {
     let (_server, proxy, locker) = start_with_proxy().await;
     proxy.delay(SECOND / 8);

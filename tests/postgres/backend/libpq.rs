@@ -58,7 +58,7 @@ fn keywords(server: &Postgres, more: &str) -> String {
 /// Asserts that both `psql` and the client connect, or that both are refused.
 async fn compare(server: &Postgres, parameters: &str, refusal: Option<&str>) {
     let text = keywords(server, parameters);
-    assert_eq!(server.accepts_psql(&text), refusal.is_none(), "psql: {text}");
+    assert_eq!(accepts_psql(server, &text), refusal.is_none(), "psql: {text}");
     if let Some(cause) = refusal {
         return assert_refused(builder(&text), cause).await;
     }
@@ -66,15 +66,14 @@ async fn compare(server: &Postgres, parameters: &str, refusal: Option<&str>) {
     locker.acquire("a").await.unwrap().release().await.unwrap();
 }
 
-impl Postgres {
-    fn accepts_psql(&self, text: &str) -> bool {
-        // `\connect` fails a script if the server refuses the connection.
-        let script = format!("\\connect -reuse-previous=off \"{text}\"");
-        std::panic::catch_unwind(|| self.sql(&script)).is_ok()
-    }
+fn accepts_psql(server: &Postgres, text: &str) -> bool {
+    // `\connect` fails a script if the server refuses the connection.
+    let script = format!("\\connect -reuse-previous=off \"{text}\"");
+    std::panic::catch_unwind(|| server.sql(&script)).is_ok()
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn certificates_from_the_postgres_manual_are_verified_as_by_libpq() {
     let server = Postgres::start();
     let [root, middle, leaf] = ["root", "middle", "localhost"].map(Subject::new);
@@ -125,6 +124,7 @@ async fn v1_client_certificate_and_channel_binding_authenticate() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn only_prefer_and_allow_use_whichever_transport_pg_hba_accepts() {
     let (server, leaf) = (Postgres::start(), Subject::new("localhost"));
     for (rule, refused) in [("hostnossl", "require"), ("hostssl", "disable")] {
@@ -189,6 +189,7 @@ fn modern_leaf() -> Subject {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn roots_from_the_environment_are_not_used_without_their_revocation_list() {
     let (server, root, leaf) = (Postgres::start(), Subject::new("root"), modern_leaf());
     serve(&server, &leaf, &leaf.signed_by(&root).pem(), "", "hostssl all all all trust");
@@ -277,6 +278,7 @@ async fn misplaced_password_is_not_echoed() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn command_accepts_each_form_from_each_source() {
     let (server, locker) = start().await;
     let _guard = locker.acquire("backup").await.unwrap();
@@ -293,7 +295,7 @@ async fn command_accepts_each_form_from_each_source() {
         .write("pg_hba.conf", "local all all trust\nhost all app all md5\nhost all all all trust");
     server.sql("SELECT pg_reload_conf()");
     let bare = format!("host=127.0.0.1,127.0.0.1 port={port} dbname=postgres");
-    eventually("the new rules", || !server.accepts_psql(&format!("{bare} user=app password=x")))
+    eventually("the new rules", || !accepts_psql(&server, &format!("{bare} user=app password=x")))
         .await;
     let full = format!(r"{bare} user=app password='hunter, a://b \'\\'");
     assert!(cli(&full, &[], &["who"]).await.unwrap().contains("backup"));

@@ -36,8 +36,8 @@ use tokio::{
 };
 
 use crate::support::{
+    Proxy,
     postgres::{Postgres, url_of},
-    proxy::Proxy,
     timing::{HOUR, LIMIT, SECOND},
 };
 

@@ -17,6 +17,7 @@ const SLOW_GRANT: &str = "
         LANGUAGE sql AS $$ SELECT 'released' $$";
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn try_run_does_not_skip_work_behind_its_own_attempt() {
     let server = Postgres::start();
     let locker = Locker::open(&server.tcp_url()).await.unwrap();

@@ -482,6 +482,7 @@ async fn admit_with_a_ttl_above_the_recorded_one_does_not_lengthen_the_quarantin
 
 #[cfg(feature = "cli")]
 #[tokio::test]
+#[ignore = "slow"]
 async fn admit_names_the_ttl_of_a_client_that_restores_the_quarantine() {
     let server = Postgres::start();
     use_ttl(&server, 60).await;

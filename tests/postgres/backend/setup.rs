@@ -55,6 +55,7 @@ async fn ten_clients_install_the_schema_together_under_a_serializable_default() 
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn missing_privileges_and_unknown_versions_are_reported_and_change_nothing() {
     let server = Postgres::start();
     let app = || builder(&url_as("app", &server));
@@ -94,6 +95,7 @@ async fn missing_privileges_and_unknown_versions_are_reported_and_change_nothing
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn rotated_password_is_fetched_for_new_connections() {
     let server = Postgres::start();
     server.sql("CREATE USER app SUPERUSER PASSWORD 'hunter/1'");

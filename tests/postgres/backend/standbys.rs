@@ -56,6 +56,7 @@ async fn every_connection_follows_a_switchover_behind_poolers() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn listener_leaves_a_server_that_was_made_read_only() {
     let (old, _) = start().await;
     let new = Postgres::standby_of(old.port());
@@ -75,6 +76,7 @@ async fn listener_leaves_a_server_that_was_made_read_only() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn missing_standby_does_not_accumulate_backends() {
     for is_pooled in [false, true] {
         let (server, _) = start().await;
@@ -103,6 +105,7 @@ async fn missing_standby_does_not_accumulate_backends() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn role_that_cannot_terminate_its_backend_sends_no_further_commit() {
     let (server, _) = start().await;
     server.sql(
@@ -120,6 +123,7 @@ async fn role_that_cannot_terminate_its_backend_sends_no_further_commit() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn unresponsive_standby_is_reported_until_the_failover() {
     let (primary, _) = start().await;
     primary.sql("UPDATE quorumlock.settings SET max_ttl_ms = 3000");
@@ -156,6 +160,7 @@ async fn shutdown_leaves_no_commit_waiting() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn waiting_renewal_makes_the_node_unwritable() {
     let (server, _) = start().await;
     let locker = builder(&server.tcp_url()).renew_every(SECOND / 10).connect().await.unwrap();
@@ -166,6 +171,7 @@ async fn waiting_renewal_makes_the_node_unwritable() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn first_timeout_names_the_missing_standby() {
     let (server, _) = start().await;
     require_standby(&server, "absent");
@@ -204,6 +210,7 @@ async fn standby_that_confirms_commits_need_not_be_visible() {
 
 #[cfg(feature = "cli")]
 #[tokio::test]
+#[ignore = "slow"]
 async fn commands_report_a_missing_standby_and_leave_no_backend() {
     let (server, _) = start().await;
     require_standby(&server, "absent");

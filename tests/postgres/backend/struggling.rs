@@ -19,6 +19,7 @@ fn on_write(server: &Postgres, pattern: &str, action: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn lock_survives_replies_that_outlast_the_request_timeout() {
     let server = Postgres::start();
     let proxy = Proxy::start(server.port());
@@ -63,6 +64,7 @@ async fn client_that_cannot_connect_for_acquisitions_is_not_ready() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn slow_probe_keeps_the_connection_for_renewals() {
     let (server, _) = start().await;
     let proxy = Proxy::start(server.port());
@@ -127,6 +129,7 @@ async fn server_that_rejects_every_grant_is_unwritable_until_a_write_succeeds() 
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn long_outage_causes_at_most_three_connections_per_second() {
     let server = Postgres::start();
     let proxy = Proxy::start(server.port());

@@ -168,6 +168,7 @@ async fn half_restored_schema_is_not_upgraded() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn blocked_upgrade_does_not_block_locks() {
     let server = Postgres::start();
     install_revision_1(&server);
@@ -290,6 +291,7 @@ fn new_schema_has_no_unlogged_sequence_for_a_promotion_to_corrupt() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn upgrade_repairs_a_queue_with_a_corrupt_sequence() {
     for revision in [REVISION_1, REVISION_2] {
         let server = Postgres::start();

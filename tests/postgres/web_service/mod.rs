@@ -72,6 +72,7 @@ impl Load {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn balances_add_up_when_replicas_are_killed_and_paused() {
     const BLOCKED_SUCCESSOR: &str =
         "SELECT pid::bigint FROM pg_stat_activity WHERE wait_event = 'transactionid'";
@@ -170,6 +171,7 @@ async fn service_starts_before_redis_and_applies_only_valid_transfers() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn shutdown_finishes_a_transfer_even_if_its_client_has_disconnected() {
     for disconnects in [false, true] {
         let deployment = Deployment::new().await;

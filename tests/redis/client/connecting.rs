@@ -169,6 +169,7 @@ impl Manner {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn web_server_is_rejected_and_unresponsive_server_counts_as_down() {
     let fleet = Fleet::start(2);
     for manner in [Manner::SpeaksHttp, Manner::NeverAnswers, Manner::ClosesAtOnce] {
@@ -214,6 +215,7 @@ async fn serve_like_twemproxy(mut stream: TcpStream) -> io::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn connection_closed_during_the_handshake_suggests_an_unsupported_proxy() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
@@ -239,6 +241,7 @@ async fn connection_closed_during_the_handshake_suggests_an_unsupported_proxy() 
 // Nodes that are down.
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_majority_that_is_down_or_frozen_fails_by_the_deadline_and_is_named() {
     for (is_frozen, why) in [(false, "refused"), (true, "timed out")] {
         let fleet = Fleet::start(3);
@@ -297,6 +300,7 @@ async fn cancelled_connect_leaves_no_connection() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn inspection_that_outlasts_the_node_timeout_does_not_fail_the_first_lock() {
     let server = Server::start();
     let proxy = crate::support::Proxy::start(server.port());

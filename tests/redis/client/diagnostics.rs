@@ -148,6 +148,7 @@ async fn releasing_a_lost_lock_reports_node_replies() {
 
 // Use one thread so that the thread-local subscriber captures everything.
 #[tokio::test]
+#[ignore = "slow"]
 async fn unavailable_quorum_logs_one_warning() {
     let fleet = Fleet::start(3);
     let warnings = Logs::default();

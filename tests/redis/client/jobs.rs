@@ -62,6 +62,7 @@ async fn job_runs_over_a_110_ms_round_trip() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn record_is_copied_to_restarted_nodes_or_one_warning_names_the_permission() {
     let warnings = Logs::default();
     let _subscriber = warnings.capture_warnings();

@@ -69,6 +69,7 @@ async fn attached_replicas_are_reported_with_one_warning() {
 // Nodes that reject inspection or writes.
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn busy_node_reports_failed_inspection() {
     let server = Server::with_args(&["--lua-time-limit", "50"]);
     let locker = builder().single_node(server.url()).connect().await.unwrap();

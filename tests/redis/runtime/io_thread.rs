@@ -39,6 +39,7 @@ fn survives_blocking(runtime: &Runtime, builder: LockerBuilder) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn blocked_worker_does_not_cost_a_lock() {
     for workers in [1, 4] {
         assert!(survives_blocking(&multi_thread(workers), builder(&Server::start())));
@@ -46,6 +47,7 @@ fn blocked_worker_does_not_cost_a_lock() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn current_thread_runtime_gets_a_dedicated_thread_only_on_request() {
     assert!(!survives_blocking(&current_thread(), builder(&Server::start())));
     assert!(survives_blocking(&current_thread(), builder(&Server::start()).dedicated_thread()));

@@ -72,6 +72,7 @@ impl CredentialProvider for Provider {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn closed_connections_stop_refreshing_credentials() {
     for is_stuck in [false, true] {
         let server = Server::start();

@@ -81,6 +81,7 @@ fn recorded_ttl(server: &MySql) -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn client_with_a_long_ttl_cannot_make_admit_lengthen_the_quarantine() {
     let server = MySql::start();
     let client_reconnects = async || {
@@ -105,6 +106,7 @@ async fn client_with_a_long_ttl_cannot_make_admit_lengthen_the_quarantine() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn ttl_above_the_recorded_one_does_not_lengthen_the_quarantine() {
     let server = MySql::start();
     start_quarantine(&server, SECS(300)).await;

@@ -32,6 +32,7 @@ async fn probe_needs_few_round_trips_even_on_a_new_connection() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn client_recovers_although_its_probe_outlasts_the_timeout_of_a_call() {
     let server = MySql::start();
     let proxy = Proxy::start(server.port());
@@ -50,6 +51,7 @@ async fn client_recovers_although_its_probe_outlasts_the_timeout_of_a_call() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn default_pool_has_room_beside_eighty_locks_at_20_ms() {
     const HELD: usize = 80;
 

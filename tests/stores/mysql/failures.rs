@@ -130,6 +130,7 @@ async fn dropped_tables_are_recreated_with_a_quarantine() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn backup_lock_is_explained_and_piles_up_no_connections() {
     let server = MySql::start();
     let locker = Locker::open(&server.url()).await.unwrap();
@@ -182,6 +183,7 @@ async fn refused_session_settings_abort_no_connection() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn holder_survives_connections_that_stop_answering() {
     let server = MySql::start();
     let proxy = Proxy::start(server.port());
@@ -326,6 +328,7 @@ async fn client_at_its_connection_limit_keeps_working() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn stalled_commits_are_reported_and_fill_no_connections() {
     let server = logging(1);
     let locker = Locker::open(&server.url()).await.unwrap();

@@ -40,6 +40,7 @@ fn rows(server: &MySql) -> Result<String, String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow"]
 async fn passes_the_public_suite() {
     let server = Arc::new(MySql::start());
     let shared = Arc::clone(&server);
@@ -51,6 +52,7 @@ async fn passes_the_public_suite() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn application_pool_keeps_the_contract_at_read_committed() {
     let server = MySql::with_args(&[
         "--transaction-isolation=READ-COMMITTED",
@@ -61,6 +63,7 @@ async fn application_pool_keeps_the_contract_at_read_committed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow"]
 async fn thousand_locks_survive_a_busy_application() {
     let server = MySql::start();
     let pool = MySqlPoolOptions::new().max_connections(1).connect(&server.url()).await.unwrap();

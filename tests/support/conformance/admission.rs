@@ -14,7 +14,7 @@ use super::{
     KEY, LONG, LONGER, MARKER, SOMEONE, SOON, World, acquire, assert_not_admitted, connect, extend,
     ms, release, send,
 };
-use crate::support::admit::{marker, within};
+use crate::admit::{marker, within};
 
 const PREFIX: &str = "test:";
 const SCOPE: InspectionScope = InspectionScope { durability: false, scripts: false };

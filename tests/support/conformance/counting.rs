@@ -12,7 +12,7 @@ use super::{
     KEY, LONG, LONGER, MARKER, SOON, World, acquire, assert_lives_for, assert_not_admitted,
     assert_taken_for_at_most, connect, extend, ms, ms_i64, release, send,
 };
-use crate::support::admit::{Admitted, marker, within};
+use crate::admit::{Admitted, marker, within};
 
 const FENCE: &str = "test:fence:lock:a";
 const MAX: &str = "test:max";

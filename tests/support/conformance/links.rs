@@ -12,7 +12,7 @@ use super::{
     KEY, LONG, SHORT, SOON, World, acquire, closes, connect, connect_after, eventually, ping,
     release, send,
 };
-use crate::support::admit::Admitted;
+use crate::admit::Admitted;
 
 pub async fn a_ping_is_answered(world: &impl World) {
     let link = connect(world).await;

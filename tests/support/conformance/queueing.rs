@@ -11,7 +11,7 @@ use super::{
     KEY, LONG, LONGER, LinkOf, MARKER, SHORT, SOMEONE, SOON, World, acquire, assert_lives_for,
     assert_taken_for_at_most, connect, eventually, extend, ms, release, send,
 };
-use crate::support::admit::Admitted;
+use crate::admit::Admitted;
 
 pub(super) const QUEUE: &str = "test:wait:lock:a";
 

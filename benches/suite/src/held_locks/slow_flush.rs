@@ -31,7 +31,7 @@ impl SlowFlush {
             return Err("delaying flushes requires Linux".into());
         }
         let slow_flush = Self::new(command)?;
-        let library = build("src/held_locks/slow_flush.c", slow_flush.0.path())
+        let library = build("benches/suite/src/held_locks/slow_flush.c", slow_flush.0.path())
             .ok_or("delaying flushes requires a C compiler, cc")?;
         set_mode(&library, 0o755);
         command.env("LD_PRELOAD", library);

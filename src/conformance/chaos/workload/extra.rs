@@ -47,12 +47,12 @@ pub(super) async fn hold_revocable(client: &Client) {
 pub(super) async fn revoke(client: &Client) {
     let name = client.plan().lock(Recipe::Revocation);
     client.idle(client.dice.up_to(client.plan().ttl * 3)).await;
-    if client.role.is_released || client.is_recovering() {
+    if client.is_recovering() {
         return;
     }
     if let Ok(Some(holder)) = client.locker.holder(&name).await {
         client.append(Event::Revoking { lock: name.clone() });
-        current::revoke(&client.locker, &name, &holder).await;
+        client.locker.revoke(&name, &holder).await.ok();
     }
 }
 
@@ -65,13 +65,11 @@ pub(super) async fn permits(client: &Client) {
     let duration = client.hold_time();
 
     let wanted = 1 + client.dice.below(PERMITS);
-    if wanted == 1 || client.role.is_released {
+    if wanted == 1 {
         if let Ok(guard) = client.call(call, locker.permit(&name, PERMITS)).await {
             keep_and_end(client, guard, lock, (None, since), duration).await;
         }
-    } else if let Ok(all) =
-        client.call(call, current::permits(&locker, &name, PERMITS, wanted)).await
-    {
+    } else if let Ok(all) = client.call(call, locker.permits(&name, PERMITS, wanted)).await {
         let holds = all.guards().iter().map(|guard| Hold::new(client, guard, lock, None, since));
         join_all(holds.map(async |mut hold| hold.keep(duration).await)).await;
     }
@@ -89,7 +87,7 @@ pub(super) async fn downgrade(client: &Client) {
 
     // The reader's hold starts with the call, so that a writer in between is an overlap.
     let called = Some(client.now());
-    let downgrade = async { current::downgrade(&client.locker, writer).await.ok_or(Outcome::Lost) };
+    let downgrade = async { client.locker.downgrade(writer).await.map_err(|_| Outcome::Lost) };
     if let Ok(reader) = client.call(call, downgrade).await {
         let mut hold = Hold::starting_at(called, client, &reader, (&name, Mode::Read), None, since);
         hold.keep(client.hold_time()).await;

@@ -5,7 +5,6 @@ use tokio::time::sleep;
 
 use super::{
     super::{
-        current::is_ready_for,
         history::{Call, Event, Mode, Outcome},
         plan::Recipe,
     },
@@ -23,9 +22,9 @@ pub(super) async fn probe(client: &Client) {
     loop {
         let since = client.now();
         let name = client.new_name();
-        let was_ready = is_ready_for(locker, &name);
+        let was_ready = locker.for_lock(&name).is_ready();
         let result = locker.try_acquire_fenced(&name).await;
-        if was_ready == is_ready_for(locker, &name) {
+        if was_ready == locker.for_lock(&name).is_ready() {
             client.append(Event::Ready(was_ready));
         }
         let outcome = result.map_or_else(Outcome::from, |_| Outcome::Ok);

@@ -3,9 +3,6 @@
 //! The seed decides whether the standby is synchronous, whether each server has a `PgBouncer`, and
 //! whether a migration or the first client installs the schema.
 
-#[path = "../../../support/postgres/mod.rs"]
-#[allow(dead_code, unreachable_pub, reason = "other tests use the rest")]
-mod server;
 mod pair;
 mod schema;
 mod outages;
@@ -16,6 +13,7 @@ use quorumlock::conformance::chaos::{
     Deployment, Effect, Layer, Plan, Profile, Setting, Stage,
     workload::{Dice, Role},
 };
+use test_support::postgres as server;
 
 use self::pair::Pair;
 use super::{Kind, Servers};

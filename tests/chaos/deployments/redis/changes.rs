@@ -11,7 +11,8 @@ use quorumlock::conformance::chaos::{
 };
 use tokio::time::sleep;
 
-use super::{EVICTING, Masters, acl, cache, node::Persistence, provider::Quirk};
+use super::{EVICTING, Masters, acl, cache, node::Persistence};
+use crate::support::provider::Quirk;
 
 /// A full server refuses acquisitions but renews locks, so unlike a stall, it excuses no lost lock.
 const FULL: Effect = Latency;

@@ -6,9 +6,6 @@
 mod docker;
 mod acl;
 mod node;
-#[path = "../../../support/provider.rs"]
-#[allow(dead_code, reason = "`tests/hosted` uses the rest")]
-mod provider;
 mod cache;
 mod crashes;
 mod changes;
@@ -26,12 +23,15 @@ use tempfile::TempDir;
 use self::{
     cache::Cache,
     node::{Node, Persistence, Runtime},
-    provider::{Provider, Quirk},
 };
 use super::{Kind, Servers};
 use crate::{
     network,
-    support::{Proxy, wall_clock::build_shim},
+    support::{
+        Proxy,
+        provider::{Provider, Quirk},
+        wall_clock::build_shim,
+    },
 };
 
 const SETTINGS: &[Setting] = &[

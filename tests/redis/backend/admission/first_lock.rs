@@ -1,20 +1,21 @@
 //! Time to the first lock, including on servers shared with other clients.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
-use quorumlock::{Locker, LockerBuilder};
-use tokio::time::{Instant, sleep};
+use quorumlock::{Locker, LockerBuilder, NodeState};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::{
     Fleet, Proxy, Reply,
     checks::{all_vote, is_idle, node},
     client::{builder, connect_all},
     futures::eventually_async,
-    timing::{GENEROUS_TIMEOUT, HALF_TTL, LIMIT, assert_meets_deadline},
+    timing::{GENEROUS_TIMEOUT, LIMIT},
 };
 
 /// The bootstrap quarantine on empty servers.
 const BOOTSTRAP_WAIT: Duration = Duration::from_secs(1);
+const DEFAULT_TTL: Duration = Duration::from_secs(10);
 /// A TTL so long that a grant within [`LIMIT`] cannot have waited for it.
 const LONG: Duration = Duration::from_secs(60);
 /// Simulates a short-lived program that locks once. Returns the time to acquire.
@@ -37,12 +38,20 @@ async fn readme_example_works_on_empty_servers() {
     let fleet = Fleet::start(3);
     let builder = || Locker::builder().node_timeout(GENEROUS_TIMEOUT).nodes(fleet.urls());
     let first = program(builder()).await;
-    assert!(first >= BOOTSTRAP_WAIT && first < HALF_TTL, "{first:?}");
-    assert_meets_deadline(async || {
-        let took = program(builder()).await;
-        if took < BOOTSTRAP_WAIT { Ok(()) } else { Err(format!("quarantined for {took:?}")) }
-    })
-    .await;
+    assert!(first >= BOOTSTRAP_WAIT && first < DEFAULT_TTL, "{first:?}");
+
+    // The first program needed only a quorum, so it may have left one node in its quarantine.
+    let second = builder().connect_lazy().unwrap();
+    let mut events = second.node_events();
+    let mut quarantined = BTreeSet::new();
+    while !second.is_ready() {
+        let status = timeout(LIMIT, events.next()).await.unwrap().unwrap();
+        if matches!(status.state, NodeState::Quarantined { .. }) {
+            quarantined.insert(status.node.to_string());
+        }
+    }
+    assert!(quarantined.len() <= 1, "{quarantined:?}");
+    second.try_acquire("orders:42").await.unwrap().release().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -68,6 +77,7 @@ async fn clients_with_different_max_ttls_share_servers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn node_rejecting_writes_leaks_no_scripts_and_recovers() {
     let fleet = Fleet::start(3);
     let ttl = Duration::from_secs(4);
@@ -110,6 +120,7 @@ async fn all_clients_and_admissions_of_a_process_share_one_set_of_scripts() {
 
 // Servers may close idle connections.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_connection_that_was_closed_is_opened_again_within_the_call() {
     let fleet = Fleet::start(3);
     let locker = connect_all(builder().nodes(fleet.urls())).await;

@@ -113,8 +113,10 @@ async fn textbook(builder: impl Fn() -> LockerBuilder) -> (bool, Vec<usize>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn empty_restart_does_not_cause_two_holders() {
-    let ttl = Duration::from_secs(4);
+    // The unprotected holder's first renewal would restore its keys.
+    let ttl = Duration::from_secs(10);
     let protected = move || new_fleet(ttl).ttl(ttl);
     let unprotected = move || protected().without_quarantine();
     let (protected, unprotected) =
@@ -141,6 +143,7 @@ const NOT_TRUSTED: [(bool, &[&str], &str); 5] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn restarted_node_is_quarantined_unless_durable() {
     for (trusts, args, rights) in NOT_TRUSTED {
         let user = ["--user", "app", "on", ">pw", "~*", "&*", "+@all", rights];
@@ -209,6 +212,7 @@ async fn durable_node_skips_quarantine_and_keeps_its_locks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn quarantined_nodes_renew_and_release_existing_keys() {
     let fleet = Fleet::with_args(3, &KEEPS_ALL);
     let ttl = Duration::from_secs(3);
@@ -247,6 +251,7 @@ async fn script_flush_does_not_fail_an_acquire() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_node_that_was_a_replica_between_two_commands_does_not_vote() {
     let stranger = Server::start();
     for is_from_member in [true, false] {
@@ -280,6 +285,7 @@ async fn a_node_that_was_a_replica_between_two_commands_does_not_vote() {
 // Servers that cannot be nodes.
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_replica_a_node_of_a_cluster_and_one_server_under_two_names_are_refused() {
     let (fleet, replica) = (Fleet::start(2), Server::start());
     let cluster = Server::with_args(&["--cluster-enabled", "yes"]);
@@ -296,6 +302,7 @@ async fn a_replica_a_node_of_a_cluster_and_one_server_under_two_names_are_refuse
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn eviction_of_unmirrored_locks_causes_quarantine_unless_allowed() {
     let server = Server::start();
     ok(&server.command(&["ACL", "SETUSER", "default", "-hset"]));

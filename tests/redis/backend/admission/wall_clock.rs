@@ -73,6 +73,7 @@ async fn one_restarts(jump: i64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn wall_clock_jump_does_not_affect_quarantine() {
     let [forward, back] = [HOUR_MS, -HOUR_MS].map(|jump| tokio::spawn(one_restarts(jump)));
     forward.await.unwrap();

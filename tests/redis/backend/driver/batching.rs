@@ -26,7 +26,7 @@ use crate::{
         admit::Admitted,
         client::{builder, connect_all},
         futures::eventually_async,
-        timing::{HALF_TTL, SECOND},
+        timing::HALF_TTL,
     },
 };
 
@@ -232,13 +232,16 @@ async fn concurrent_requests_are_batched_and_get_their_own_replies() {
 
 #[tokio::test]
 async fn uncontended_releases_share_one_del_with_or_without_mget() {
-    for (permission, mgets) in [("+mget", 1), ("-mget", 0)] {
+    for (permission, uses_mget) in [("+mget", true), ("-mget", false)] {
         let server = Server::start();
         let builder = as_user(&server, "some", &[permission]).node_timeout(LIMIT);
         let locker = builder.connect().await.unwrap();
         let all = locker.acquire_all((0..20).map(|name: u32| name.to_string())).await.unwrap();
+        // The periodic inspection can use MGET too.
+        let earlier_mgets = server.calls("mget");
         all.release().await.unwrap();
-        assert_eq!((server.calls("del"), server.calls("mget")), (1, mgets));
+        assert_eq!(server.calls("del"), 1);
+        assert_eq!(server.calls("mget") > earlier_mgets, uses_mget);
         assert!(!server.keys().iter().any(|key| key.contains(":lock:")));
     }
 }
@@ -270,8 +273,7 @@ async fn denied_key_does_not_fail_the_rest_of_the_batch() {
     let fleet = Fleet::start(3);
     let rights: Vec<String> =
         fleet.iter().map(|server| user_url(server, "some", &OWN_ONLY)).collect();
-    let locker = builder().nodes(rights);
-    let locker = locker.connect().await.expect("a quorum");
+    let locker = connect_all(builder().nodes(rights).node_timeout(HALF_TTL)).await;
     let names: Vec<String> = (0..10)
         .map(|number| format!("{}{number}", if number % 5 == 2 { "yours" } else { "mine" }))
         .collect();
@@ -291,7 +293,7 @@ async fn denied_key_does_not_fail_the_rest_of_the_batch() {
         }
     }
     // A denied request cannot have set a key, so no pending release may block the node.
-    eventually_async("pending releases to finish", SECOND, || {
+    eventually_async("pending releases to finish", HALF_TTL, || {
         locker.nodes().iter().all(|node| node.owed_releases == 0)
     })
     .await;

@@ -36,11 +36,13 @@ async fn held_locks_survive_load(waits: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn thousands_of_waiting_tasks_cost_no_held_lock() {
     held_locks_survive_load(true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn thousands_of_retrying_tasks_cost_no_held_lock() {
     held_locks_survive_load(false).await;
 }

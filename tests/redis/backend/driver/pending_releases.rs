@@ -74,6 +74,7 @@ async fn an_acquire_that_arrives_after_its_release_is_never_executed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn node_frozen_past_the_connection_timeout_keeps_no_key() {
     let fleet = Fleet::start(3);
     let locker = connect_all(builder().nodes(fleet.urls())).await;
@@ -98,14 +99,15 @@ async fn node_frozen_past_the_connection_timeout_keeps_no_key() {
 async fn a_node_that_keeps_losing_its_connection_keeps_no_key() {
     let fleet = Fleet::start(3);
     let proxies: [Proxy; 3] = proxies(&fleet);
-    let locker = through(&proxies).connect().await.unwrap();
+    let locker = connect_all(through(&proxies).node_timeout(LIMIT / 4)).await;
     let until = Instant::now() + Duration::from_millis(1_500);
     let lock = async {
         let mut locks = 0_u32;
         while locks <= 20 || Instant::now() < until {
             let guard = locker.acquire(&format!("r{}", locks % 7)).await.unwrap();
             if locks % 2 == 0 {
-                guard.release().await.unwrap();
+                // The node that loses its connection may have been part of the quorum.
+                assert!(!guard.release().await.is_err_and(|error| error.is_lost()));
             }
             locks = locks.saturating_add(1);
         }

@@ -21,6 +21,7 @@ fn builder(server: &Server) -> LockerBuilder {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn holders_keep_their_locks_through_restarts_and_flushes() {
     let server = Server::start();
     let (locker, other) =
@@ -44,6 +45,7 @@ async fn holders_keep_their_locks_through_restarts_and_flushes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn holder_keeps_its_lock_through_the_restart_of_a_full_server() {
     for persistence in [&["--appendonly", "yes", "--appendfsync", "always"][..], &[]] {
         let server = Server::with_args(&[persistence, &["--maxmemory", "1"]].concat());

@@ -22,6 +22,7 @@ fn patient() -> LockerBuilder {
 // A disconnect between two handshake commands is the hardest to detect, because no request is in
 // flight. Many clients in different phases make it likely to occur.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn client_reconnects_after_a_disconnect_during_the_handshake() {
     let server = Server::start();
     let proxy = Proxy::start(server.port());

@@ -52,6 +52,7 @@ fn subscriptions(server: &Server) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn readiness_agrees_with_acquisitions_and_recovers() {
     for cause in causes() {
         let server = Server::start();
@@ -71,6 +72,7 @@ async fn readiness_agrees_with_acquisitions_and_recovers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn new_inspecting_client_reports_the_refusal_without_writing() {
     for cause in causes() {
         let server = Server::start();
@@ -136,6 +138,7 @@ async fn missing_replicas_are_reported_only_if_they_stop_acquisitions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn server_that_can_evict_or_ignores_a_failed_snapshot_is_writable() {
     let server = Server::with_args(&["--maxmemory", "4mb", "--maxmemory-policy", "volatile-lru"]);
     fail_snapshot(&server);
@@ -152,6 +155,7 @@ async fn server_that_can_evict_or_ignores_a_failed_snapshot_is_writable() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn reclaimed_lock_and_elapsed_quarantine_outlast_full_memory() {
     let (server, ttl) = (Server::start(), Duration::from_secs(4));
     let builder = Locker::builder().ttl(ttl).node_timeout(ttl / 4).single_node(server.url());
@@ -201,6 +205,7 @@ async fn holder_reconnects_to_a_full_server_that_refuses_subscriptions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn unexpectedly_refused_subscription_is_retried_later() {
     let server = Server::start();
     let proxy = Proxy::start(server.port());

@@ -370,6 +370,7 @@ pub(crate) fn order_first_requests<'a>(requests: impl Iterator<Item = &'a mut Te
 }
 
 #[test]
+#[ignore = "slow"]
 fn simulated_master_matches_a_real_server() {
     let real = RefCell::new(Side::new(Builder::new_current_thread(), RealWorld::start));
     let mut paused = Builder::new_current_thread();

@@ -131,6 +131,7 @@ async fn calls(server: &Server, while_this: impl Future<Output = ()>) -> Vec<Str
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn one_release_in_eight_notifies_v1_waiters() {
     const TURNS: usize = 400;
     let server = Server::start();

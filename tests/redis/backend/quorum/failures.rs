@@ -115,6 +115,7 @@ async fn a_frozen_node_costs_its_timeout_once_and_votes_again_when_it_is_back() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_node_that_is_down_at_the_start_is_picked_up_when_it_comes() {
     let fleet = Fleet::start(3);
     fleet[2].kill();

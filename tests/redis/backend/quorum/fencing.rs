@@ -96,6 +96,7 @@ async fn repair_restores_the_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn out_of_memory_fails_acquire_cleanly_and_allows_release() {
     let fleet = Fleet::start(3);
     let locker = connect(builder(), &fleet).await;
@@ -182,6 +183,7 @@ async fn grows_after_losses(keeps_old_copy: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn lost_counters_are_recovered_from_peers_before_voting() {
     for keeps_old_copy in [false, true] {
         grows_after_losses(keeps_old_copy).await;
@@ -244,6 +246,7 @@ fn contender_child_process() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn tokens_increase_across_processes_during_node_failures() {
     let (fleet, log) = (Fleet::with_args(3, &KEEPS_ALL), Server::start());
     let urls = format!("{},{}", log.addr(), fleet.urls().join(","));

@@ -37,6 +37,7 @@ async fn assert_lost(guard: &LockGuard) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn hundreds_of_locks_are_held_over_one_connection_per_node() {
     let fleet = Fleet::start(3);
     let locker = connect_with(&fleet, builder()).await;
@@ -62,6 +63,7 @@ async fn hundreds_of_locks_are_held_over_one_connection_per_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn with_a_majority_frozen_the_lock_is_lost_at_its_own_deadline_and_not_before() {
     let fleet = Fleet::start(3);
     let locker = connect_with(&fleet, builder()).await;

@@ -107,6 +107,7 @@ async fn locking_works_without_optional_permissions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn waiters_leave_no_key_without_any_one_optional_permission() {
     let server = Server::start();
     let whole = as_user(&server, "whole", &[]).connect().await.unwrap();
@@ -224,6 +225,7 @@ async fn taken_and_given_back(server: Arc<Server>, change: &'static str, named: 
 const LARGEST: u64 = 640;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn revoked_permission_disables_the_node_until_restored() {
     let server = Arc::new(Server::start());
     if !checks_permissions(&server) {
@@ -241,6 +243,7 @@ async fn revoked_permission_disables_the_node_until_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn refused_node_completes_releases_before_extending() {
     let server = Server::start();
     if !checks_permissions(&server) {

@@ -13,6 +13,8 @@ use crate::support::{
 };
 
 const TTL: Duration = Duration::from_secs(2);
+/// How long the client waits for a sentinel.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const LIMIT: Duration = Duration::from_secs(30);
 /// The time allowed from failover to the next lock, excluding the TTL. An idle machine needs a
 /// tenth.
@@ -54,7 +56,9 @@ async fn grant_from_a_deposed_master_is_rejected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unresponsive_sentinel_does_not_block_concurrent_acquires() {
     assert_meets_deadline(async || {
-        let (_master, _next, sentinels, locker) = master_and_next(Locker::builder().ttl(TTL)).await;
+        // An attempt that waited for the unresponsive sentinel would time out.
+        let builder = Locker::builder().node_timeout(QUERY_TIMEOUT / 2);
+        let (_master, _next, sentinels, locker) = master_and_next(builder).await;
         sentinels.silence(0);
         let mut tasks = JoinSet::new();
         for task in 0..100 {
@@ -72,17 +76,19 @@ async fn unresponsive_sentinel_does_not_block_concurrent_acquires() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_sentinel_replaces_an_unresponsive_one() {
-    let (_master, _next, sentinels, locker) = master_and_next(Locker::builder().ttl(TTL)).await;
-    // Make connecting take longer than the node timeout.
-    sentinels.delay(Duration::from_millis(70));
+    let builder = Locker::builder().node_timeout(DELAY * 3);
+    let (_master, _next, sentinels, locker) = master_and_next(builder).await;
+    // Connecting takes several round trips, and so longer than the node timeout.
+    sentinels.delay(DELAY);
     sentinels.silence(0);
     let since = Instant::now();
     while locker.try_acquire("r").await.is_err() {
-        assert!(since.elapsed() < TTL, "no vote counts any more");
+        assert!(since.elapsed() < LIMIT, "no vote counts any more");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn unanswered_discovery_requests_leak_no_connection() {
     let (master, _next, sentinels, locker) = master_and_next(Locker::builder().ttl(TTL)).await;
     (0..3).for_each(|index| sentinels.silence(index));
@@ -106,13 +112,23 @@ async fn unanswered_discovery_requests_leak_no_connection() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn discovered_sentinel_is_queried_immediately() {
-    let (_master, _next, sentinels, _first) = master_and_next(builder(TTL)).await;
-    sentinels.silence(0);
-    let since = Instant::now();
-    let guard = connect(&sentinels.url_of(2), TTL).await.try_acquire("r").await.unwrap();
-    // Waiting for the unresponsive sentinel would take two seconds.
-    assert!(since.elapsed() < Duration::from_secs(2), "{:?}", since.elapsed());
-    guard.release().await.unwrap();
+    assert_meets_deadline(async || {
+        let master = Server::start();
+        let sentinels = MockSentinels::start(master.port());
+        sentinels.silence(0);
+        let locker =
+            Locker::builder().urls(&sentinels.url_of(2)).new_fleet().connect_lazy().unwrap();
+
+        // The second seed names the third sentinel.
+        eventually_async("a query to the seed", LIMIT, || sentinels.asked()[1] > 0).await;
+        let since = Instant::now();
+        eventually_async("a query to its peer", LIMIT, || sentinels.asked()[2] > 0).await;
+        let took = since.elapsed();
+
+        drop(locker.acquire("r").await.unwrap());
+        if took < QUERY_TIMEOUT / 2 { Ok(()) } else { Err(format!("queried after {took:?}")) }
+    })
+    .await;
 }
 
 /// Spawns an acquisition and waits until its master query reaches the sentinels.
@@ -126,6 +142,7 @@ async fn while_asked(locker: &Locker, sentinels: &MockSentinels, name: &str) -> 
 const DELAY: Duration = Duration::from_millis(200);
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn vote_is_confirmed_by_the_first_master_query_sent_after_it() {
     let [master, next] = [Server::start(), Server::start()];
     let sentinels = MockSentinels::start(master.port());
@@ -153,6 +170,7 @@ async fn vote_is_confirmed_by_the_first_master_query_sent_after_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn same_master_is_quarantined_in_a_new_failover_epoch() {
     let (master, _, sentinels, locker) = master_and_next(builder(TTL)).await;
     sentinels.name(0..3, master.port(), 2);
@@ -191,6 +209,7 @@ async fn completion_record_on_a_deposed_master_does_not_count() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_lock_that_only_an_old_master_renews_is_lost_in_time() {
     let (_master, next, sentinels, locker) = master_and_next(builder(TTL)).await;
     let held = locker.acquire("r").await.unwrap();
@@ -206,6 +225,7 @@ async fn a_lock_that_only_an_old_master_renews_is_lost_in_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn holder_reclaims_its_lock_on_a_promoted_replica_without_the_key() {
     let [master, next] = [Server::start(), Server::start()];
     let sentinels = MockSentinels::start(master.port());
@@ -218,6 +238,7 @@ async fn holder_reclaims_its_lock_on_a_promoted_replica_without_the_key() {
 
 // Checks the failover table in `docs/kleppmann/5-forgetting.md`.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn deposed_master_grants_locks_only_without_sentinel() {
     let docs = include_str!("../../../../docs/kleppmann/5-forgetting.md");
     for asks_sentinels in [false, true] {

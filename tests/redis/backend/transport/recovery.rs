@@ -108,6 +108,7 @@ async fn refused_subscribe_is_retried_later_on_a_new_connection_only() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn granted_permission_restores_notifications_without_a_reconnect() {
     let check = async |revoke: &str, grant: &str| {
         let server = Server::start();

@@ -65,6 +65,7 @@ async fn short_ttl_does_not_bypass_the_wait_for_young_servers() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn clients_that_start_together_can_lock_once_connected() {
     for (seed, late_by) in (0..12).zip([0, 500, 2_000, 9_000].into_iter().cycle()) {
         let cluster = remote(3, seed);

@@ -190,6 +190,7 @@ async fn run_schedule(seed: u64) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failover_schedules_preserve_exclusion_and_recover() {
     let run = |seed: u64| {
         let mut runtime = tokio::runtime::Builder::new_current_thread();

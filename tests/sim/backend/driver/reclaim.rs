@@ -27,6 +27,7 @@ enum Loss {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn holder_keeps_its_lock_and_waiters_keep_waiting() {
     let (quick, slow) = (Loss::Restart { down_ms: 0 }, Loss::Restart { down_ms: 4_900 });
     let cases: [(usize, &[Loss]); 7] = [

@@ -75,6 +75,7 @@ async fn foreign_release_is_noticed_within_250_ms() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn busy_raw_clients_leave_turns_for_pollers() {
     for (clients, tasks, hold_ms) in [(1, 1, 5), (1, 1, 300), (1, 8, 5), (1, 2, 50), (3, 2, 5)] {
         let cluster = SimCluster::new(1);
@@ -137,6 +138,7 @@ async fn raw_waiter_adapts_to_slow_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn raw_lock_with_waiters_survives_a_rolling_restart() {
     let cluster = SimCluster::new(3);
     let guard = raw(&cluster).await.acquire("r").await.unwrap();

@@ -60,6 +60,7 @@ async fn pass_on(locker: &Locker, held: LockGuard, waiters: usize) -> Vec<usize>
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn local_waiters_acquire_in_order_at_constant_cost() {
     let mut costs = Vec::new();
     for waiters in [1, 1_000] {
@@ -177,6 +178,7 @@ async fn long_wait_polls_infrequently() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn one_time_waiters_do_not_leave_the_lock_idle() {
     let cluster = SimCluster::with_seed(5, 7);
     let mut clients = Vec::new();
@@ -256,6 +258,7 @@ async fn low_latency_client_does_not_starve_others() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn acquire_takes_one_round_trip_after_contention_ends() {
     for is_dropped in [false, true] {
         let cluster = SimCluster::new(5);
@@ -280,6 +283,7 @@ async fn acquire_takes_one_round_trip_after_contention_ends() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn contenders_alternate_with_one_request_and_release_per_turn() {
     let cluster = SimCluster::new(5);
     let had = Arc::new(Mutex::new(Vec::new()));
@@ -310,6 +314,7 @@ async fn contenders_alternate_with_one_request_and_release_per_turn() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn intermittent_contenders_are_not_delayed() {
     // A turn takes 5 ms, so some pauses are shorter than a full rotation and some are longer.
     let many = [1, 5, 10, 20, 30, 40, 60].map(|pause| (8, pause));

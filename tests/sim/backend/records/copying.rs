@@ -58,6 +58,7 @@ fn records(cluster: &SimCluster, node: usize) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn all_records_survive_a_rolling_restart_that_waits_for_copying() {
     let cluster = SimCluster::new(3);
     let (client, locker) = process(&cluster).await;
@@ -117,6 +118,7 @@ async fn restarted_node_proves_no_absence_while_tokens_are_ahead_of_the_clock() 
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn each_node_is_scanned_once_even_if_the_copying_client_dies() {
     for dies in [false, true] {
         let cluster = SimCluster::new(3);
@@ -233,6 +235,7 @@ async fn missing_scan_permission_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn stopped_client_releases_the_locks_that_it_took_for_copying() {
     for (delay, shuts_down) in
         (0..5).flat_map(|step| [(MS(step * 40), true), (MS(step * 40), false)])

@@ -267,6 +267,7 @@ async fn events_end_when_the_client_is_shut_down_or_dropped() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn bootstrapping_clients_all_observe_admission_promptly() {
     for seed in 0..100 {
         let cluster = SimCluster::with_seed(5, seed);

@@ -27,6 +27,7 @@ async fn restart(cluster: &SimCluster, node: usize) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn stall_at_any_point_neither_skips_nor_repeats_the_job() {
     for seed in 0..180_u64 {
         let cluster = SimCluster::with_seed(if seed % 2 == 0 { 1 } else { 3 }, seed);

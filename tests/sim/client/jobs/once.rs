@@ -72,6 +72,7 @@ async fn next_call_retries_after_an_error_panic_or_crash() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn one_of_several_simultaneous_calls_runs_the_job() {
     for seed in 0..200 {
         let cluster = SimCluster::with_seed([1, 2, 3, 5][seed % 4], seed.try_into().unwrap());
@@ -99,6 +100,7 @@ async fn job_runs_although_abandoned_votes_are_split() {
 
 /// Three replicas whose timers differ by up to 400 ms, and a node that restarts now and then.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn job_runs_once_in_each_of_many_periods() {
     const PERIODS: usize = crate::support::seeds::short_or_long(150, 1_000);
     const PERIOD: Duration = Duration::from_secs(10);

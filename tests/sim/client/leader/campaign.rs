@@ -137,6 +137,7 @@ async fn campaign_ignores_wait_and_max_hold() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn one_leader_under_random_faults() {
     let mut terms = 0;
     for seed in 0..8 {

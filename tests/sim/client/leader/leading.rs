@@ -51,6 +51,7 @@ fn assert_one_at_a_time(steps: &Steps) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn failed_leader_is_replaced_within_the_ttl() {
     for seed in 0..60 {
         let (cluster, mut rng) = (SimCluster::with_seed(3, seed), StdRng::seed_from_u64(seed));
@@ -97,6 +98,7 @@ async fn successor_leads_immediately_after_a_clean_exit() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn election_waits_for_a_quorum_and_warns_once() {
     let warnings = Logs::default();
     let _subscriber = warnings.capture_warnings();

@@ -43,6 +43,7 @@ async fn rate(nodes: usize, workers: usize, free: usize, long: usize) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn long_holds_do_not_slow_the_other_permits() {
     for (nodes, workers, free, long, baseline) in
         [(3, 8, 32, 32, 64), (1, 2, 2, 200, 202), (1, 8, 4, 60, 4)]

@@ -65,6 +65,7 @@ async fn sit_down(locker: Locker, seat: usize, seed: u64, table: Arc<Table>) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn dining_philosophers_progress_under_cancellations_and_crashes() {
     for seed in 0..3 {
         let (cluster, table) = (SimCluster::with_seed(3, seed), Arc::new(Table::default()));

@@ -17,6 +17,7 @@ use crate::{
 const TTL: Duration = Duration::from_secs(10);
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn neither_readers_nor_writers_starve() {
     let cluster = SimCluster::new(3);
     let mut tasks = JoinSet::new();

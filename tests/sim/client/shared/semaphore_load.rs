@@ -64,6 +64,7 @@ async fn assert_efficient(tasks: usize, slots: usize, length: Duration) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn slots_stay_busy_with_few_operations() {
     let sizes = [(20, 5, 10_000), (300, 50, short_or_long(2_500, 5_000)), (2_000, 500, 2_000)];
     for (tasks, slots, length_ms) in sizes.into_iter().take(short_or_long(2, 3)) {

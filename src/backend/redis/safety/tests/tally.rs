@@ -110,6 +110,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(4_000))]
 
     #[test]
+    #[ignore = "slow"]
     fn later_outcomes_do_not_change_the_verdict(
         (round, order) in any_round_in_any_order(),
     ) {
@@ -157,6 +158,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn no_verdict_is_given_while_either_side_is_open((round, order) in any_round_in_any_order()) {
         let mut observed = vec![WAIT; round.len()];
         for node in order {

@@ -49,6 +49,7 @@ async fn ended_at(ms: u64, yields: usize, end: End, trouble: Trouble) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_release_at_any_point_of_a_renewal_leaves_no_key() {
     for trouble in [Trouble::None, Trouble::KeyGone, Trouble::ScriptsGone] {
         for end in [End::Drop, End::Release, End::AbandonedRelease] {

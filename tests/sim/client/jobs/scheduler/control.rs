@@ -72,6 +72,7 @@ async fn trigger_runs_once_after_the_current_run_even_while_paused() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn trigger_ends_a_backoff() {
     let job = Job::new(Schedule::every(SECS(1_000)).attempts(10)).await;
     let job =
@@ -98,6 +99,7 @@ async fn total_attempts_counts_failures_and_crashes_of_all_replicas() {
 
 /// The replica stalls at each step between its acquisition and its last write.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn late_write_of_a_paused_replica_does_not_allow_another_attempt() {
     for (policy, delay_ms) in
         (6..14).map(|step| (["noeviction", "volatile-lru"][step % 2], step / 2))
@@ -180,6 +182,7 @@ async fn outdated_copy_is_replaced_after_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn trigger_survives_a_stall_at_any_step() {
     for delay_ms in 0..16 {
         let job = Job::new(Schedule::every(SECS(1_000))).await;

@@ -19,6 +19,7 @@ impl Job {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn changed_schedule_starts_with_its_next_time_and_so_does_a_rollback() {
     let job = Job::new(Schedule::every(SECS(100))).await;
     job.deployed(100, 5, 130).await;

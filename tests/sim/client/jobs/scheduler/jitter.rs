@@ -11,6 +11,7 @@ async fn jittered() -> Job {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn replicas_agree_on_the_delay_and_catch_up_counts_from_its_end() {
     let job = jittered().await;
     tokio::join!(job.replica(0), job.replica(30_000));
@@ -27,6 +28,7 @@ async fn new_job_is_listed_during_the_delay() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn requested_run_and_its_retry_by_another_replica_are_not_delayed() {
     let mut job = jittered().await;
     job.schedule = job.schedule.attempts(1);

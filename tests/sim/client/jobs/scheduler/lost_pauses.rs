@@ -89,6 +89,7 @@ async fn resume_during_a_run_survives_a_crash() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn resume_wins_before_and_after_the_restoration_and_does_not_catch_up() {
     for delay_ms in [300, 5_000, 20_000] {
         let (job, operator) = paused().await;

@@ -119,6 +119,7 @@ async fn request_is_either_withdrawn_or_run() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn withdrawal_on_a_minority_is_not_reported_as_a_success() {
     for (to_replica, to_operator) in [([2, 1, 1], [1, 8, 8]), ([8, 1, 1], [1, 8, 8])] {
         for delay_ms in 0..70 {

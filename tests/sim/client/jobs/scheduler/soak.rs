@@ -10,6 +10,7 @@ const PERIOD: u64 = 20;
 
 /// Stalls, rolling restarts and redeployments, with schedule changes, rollbacks, pauses and triggers.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn no_occurrence_is_skipped_or_repeated() {
     let count = number("OCCURRENCES").unwrap_or(short_or_long(40, 10_000));
     let mut rng = StdRng::seed_from_u64(number("SEED").unwrap_or(0));

@@ -356,6 +356,7 @@ impl Rules {
 }
 
 #[test]
+#[ignore = "slow"]
 fn vote_is_exclusive_despite_data_loss() {
     assert!(PROTOCOL.is_safe());
     assert!(Rules { has_dates: false, ..PROTOCOL }.is_safe());
@@ -367,6 +368,7 @@ fn vote_is_exclusive_despite_data_loss() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_admission_rule_is_necessary() {
     let without = [
         Rules { date_counts_for_one_marker: false, ..PROTOCOL },
@@ -391,6 +393,7 @@ fn every_admission_rule_is_necessary() {
 
 // The limits documented in `docs/guarantees.md`.
 #[test]
+#[ignore = "slow"]
 fn documented_limits_allow_violations() {
     let price = [
         Rules { faults: &[Fault::Flush, Fault::ClockStep], ..PROTOCOL },

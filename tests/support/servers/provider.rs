@@ -15,7 +15,7 @@ use std::{
 
 use quorumlock::fred::util::redis_keyslot;
 
-use crate::support::Server;
+use crate::Server;
 
 /// A rejected command is forwarded as an `ECHO` of this prefix and the error, so that the error
 /// keeps its position among pipelined replies.
@@ -23,7 +23,7 @@ const REJECTED: &str = "\0rejected:";
 
 /// A difference between a provider and open-source Redis.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Quirk {
+pub enum Quirk {
     /// `INFO` reports a constant value for a field.
     ConstantInfoField(&'static str, &'static str),
     /// `INFO` omits a field.
@@ -41,7 +41,7 @@ pub(crate) enum Quirk {
 }
 
 /// Accepts connections until dropped. Each connection lasts until either peer closes it.
-pub(crate) struct Provider {
+pub struct Provider {
     address: SocketAddr,
     state: Arc<State>,
     acceptor: Option<JoinHandle<()>>,
@@ -60,12 +60,12 @@ struct State {
 }
 
 impl Provider {
-    pub(crate) fn start(backend: &Server, quirks: &[Quirk]) -> Self {
+    pub fn start(backend: &Server, quirks: &[Quirk]) -> Self {
         Self::listen(backend.port(), quirks, Some(Mutex::default()))
     }
 
     /// Starts a proxy that keeps no commands, so that its memory use is bounded in a long run.
-    pub(crate) fn without_recording(backend_port: u16, quirks: &[Quirk]) -> Self {
+    pub fn without_recording(backend_port: u16, quirks: &[Quirk]) -> Self {
         Self::listen(backend_port, quirks, None)
     }
 
@@ -91,42 +91,42 @@ impl Provider {
         Self { address, state, acceptor: Some(acceptor) }
     }
 
-    pub(crate) fn address(&self) -> SocketAddr {
+    pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    pub(crate) fn port(&self) -> u16 {
+    pub fn port(&self) -> u16 {
         self.address.port()
     }
 
-    pub(crate) fn url(&self) -> String {
+    pub fn url(&self) -> String {
         format!("redis://{}", self.address)
     }
 
     /// Routes new connections to `backend`. As with a DNS update, existing ones are unaffected.
-    pub(crate) fn move_to(&self, backend: &Server) {
+    pub fn move_to(&self, backend: &Server) {
         self.state.backend_port.store(backend.port(), SeqCst);
     }
 
     /// Replaces the quirks, also on existing connections.
-    pub(crate) fn set_quirks(&self, quirks: &[Quirk]) {
+    pub fn set_quirks(&self, quirks: &[Quirk]) {
         *self.state.quirks.lock().unwrap() = quirks.to_vec();
     }
 
-    pub(crate) fn connections(&self) -> usize {
+    pub fn connections(&self) -> usize {
         self.state.connections.load(SeqCst)
     }
 
-    pub(crate) fn requests(&self) -> u64 {
+    pub fn requests(&self) -> u64 {
         self.state.requests.load(SeqCst)
     }
 
-    pub(crate) fn rejections(&self) -> usize {
+    pub fn rejections(&self) -> usize {
         self.state.rejections.load(SeqCst)
     }
 
     /// Whether a client has sent a command that starts with this upper-case text.
-    pub(crate) fn has_received(&self, prefix: &str) -> bool {
+    pub fn has_received(&self, prefix: &str) -> bool {
         let commands = self.state.commands.as_ref().expect("a recording provider");
         commands.lock().unwrap().iter().any(|command| command.starts_with(prefix))
     }

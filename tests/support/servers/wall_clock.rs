@@ -48,9 +48,9 @@ pub fn build_shim(dir: &Path) -> Option<PathBuf> {
     build("docker/clock_shim.c", dir)
 }
 
-/// Compiles a preload library. Returns `None` if there is no compiler.
+/// Compiles a preload library from a path in the repository. Returns `None` if there is no compiler.
 pub fn build(source: &str, dir: &Path) -> Option<PathBuf> {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(source);
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(source);
     let shim = dir.join("shim.so");
     let mut cc = Command::new("cc");
     cc.args(["-O2", "-shared", "-fPIC", "-o"]).arg(&shim).arg(source);

@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::POLL;
-use crate::support::process::{find_on_path, spawn};
+use crate::process::{find_on_path, spawn};
 
 /// Names the `postgres` binary to test against; without it, the one on the PATH or Debian's.
 const BINARY_VARIABLE: &str = "QUORUMLOCK_POSTGRES";

@@ -29,7 +29,7 @@ use self::{
     programs::{binary, launch, output_of},
     user::Unprivileged,
 };
-use crate::support::process::{Templates, free_port, freeze_if_alive};
+use crate::process::{Templates, free_port, freeze_if_alive};
 
 const SUPERUSER: &str = "quorumlock";
 /// The shutdown timeout.

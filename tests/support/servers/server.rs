@@ -26,7 +26,7 @@ use tempfile::TempDir;
 use super::{
     POLL,
     process::{free_cluster_port, free_port, freeze, mortal_command, server_binary, spawn},
-    resp::{Conn, Reply},
+    resp::Reply,
     wall_clock::{WallClock, build_shim},
 };
 

@@ -35,7 +35,7 @@ impl Twin {
     pub fn start_with(entry: &str, variables: &[(&str, &str)]) -> Self {
         let mut command = mortal_command(env::current_exe().expect("this binary has a path"));
         command
-            .args(["--exact", entry, "--nocapture", "--test-threads=1"])
+            .args(["--exact", entry, "--include-ignored", "--nocapture", "--test-threads=1"])
             .envs(variables.iter().copied())
             .stdin(Stdio::null())
             .stdout(Stdio::piped());

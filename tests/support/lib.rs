@@ -5,52 +5,45 @@
 //! and stop when dropped.
 
 #![allow(
-    dead_code,
-    unused_imports,
-    unused_macros,
-    reason = "each test crate uses the part it needs"
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    clippy::arithmetic_side_effects,
+    clippy::missing_panics_doc,
+    reason = "a failing test may panic"
 )]
-#![allow(unreachable_pub, unnameable_types, reason = "test crates have no external users")]
 #![allow(clippy::disallowed_methods, reason = "these threads are real and live in real time")]
+#![allow(
+    missing_docs,
+    missing_debug_implementations,
+    unnameable_types,
+    async_fn_in_trait,
+    clippy::missing_errors_doc,
+    clippy::must_use_candidate,
+    clippy::return_self_not_must_use,
+    reason = "only this repository uses the crate"
+)]
 
-mod resp;
-pub mod process;
-pub mod wall_clock;
-mod server;
-mod inspect;
-mod fleet;
-mod link;
-mod traffic;
-mod proxy;
-pub mod deployment;
-pub mod etcd;
-pub mod mysql;
-pub mod mock_sentinel;
-pub mod futures;
 pub mod timing;
-pub mod checks;
-pub mod headroom;
-pub mod own_releases;
-pub mod client;
-pub mod acl;
-pub mod twin;
+pub mod futures;
+pub mod seeds;
+pub mod logs;
 pub mod admit;
+pub mod own_releases;
+pub mod headroom;
 pub mod conformance;
-#[cfg(feature = "sim")]
 pub mod sim_world;
+#[cfg(unix)]
+mod servers;
 
-pub use fleet::Fleet;
-pub use proxy::Proxy;
-pub use resp::{Conn, Reply};
-pub use server::Server;
-pub use twin::Twin;
+#[cfg(unix)]
+pub use servers::*;
 
 use std::{
     thread,
     time::{Duration, Instant},
 };
-
-const POLL: Duration = Duration::from_millis(2);
 
 /// Waits until `cond` holds, and panics if it does not within `limit`.
 ///

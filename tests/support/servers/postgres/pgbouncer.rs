@@ -5,7 +5,7 @@ use std::{fs, net::TcpStream, process::Child};
 use tempfile::TempDir;
 
 use super::{Postgres, SUPERUSER, programs::launch, url_of, user::Unprivileged};
-use crate::support::process::{find_on_path, free_port};
+use crate::process::{find_on_path, free_port};
 
 /// A `PgBouncer` in transaction mode. It is stopped when dropped.
 #[derive(Debug)]

@@ -11,7 +11,7 @@ use std::{
     net::{TcpListener, UdpSocket},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    sync::{OnceLock, mpsc},
+    sync::{Arc, OnceLock, mpsc},
     thread,
     time::{Duration, Instant},
 };
@@ -134,6 +134,18 @@ pub fn spawn(command: Command) -> Child {
     let (done, child) = mpsc::channel();
     spawner.send(Spawn { command, done }).expect("the spawner never ends");
     child.recv().expect("the spawner answers").expect("the server can be started")
+}
+
+/// Gives later children the default action for `signal`, even if this process ignores it, as it does
+/// with SIGHUP under `nohup` and with SIGINT in the background of a script.
+pub fn stop_ignoring(signal: Signal) {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let ignored = mask.map_or(0, |mask| u64::from_str_radix(mask.trim(), 16).unwrap());
+    if ignored & (1 << (signal.as_raw() - 1)) != 0 {
+        // Children do not inherit a handler, and this one has no effect.
+        signal_hook::flag::register(signal.as_raw(), Arc::default()).unwrap();
+    }
 }
 
 /// Like [`freeze_if_alive`], but panics if the process has exited.

@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::chown, path::Path, process::Command};
 
 use rustix::process::getuid;
 
-use crate::support::process::dies_with_us;
+use crate::process::dies_with_us;
 
 /// PostgreSQL refuses to run as root, so root uses the first of these users that exists.
 const USERS: [&str; 2] = ["postgres", "nobody"];

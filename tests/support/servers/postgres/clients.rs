@@ -2,17 +2,15 @@
 
 use std::process::{Child, Command, Stdio};
 
-use quorumlock::fenced::postgres::{
-    MIGRATION,
-    tokio_postgres::{Client, Config, NoTls},
-};
+use quorumlock::fenced::sql::MIGRATION;
+use tokio_postgres::{Client, Config, NoTls};
 
 use super::{
     Postgres, SUPERUSER,
     programs::{binary, output_of},
     user::Unprivileged,
 };
-use crate::support::process::spawn;
+use crate::process::spawn;
 
 impl Postgres {
     /// Starts one of PostgreSQL's client programs in a directory that it may write to. It is killed when dropped.

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The stages of `.ci/run`. Each one can run alone, and must take less than 40 minutes on two cores.
+# The stages of `.ci/run`. Each one can run alone.
 #
 # The stage `NAME-ARGUMENT` is the function `stage_NAME`, called with that argument.
 
@@ -7,13 +7,14 @@
 source .ci/tools.sh
 
 # shellcheck disable=SC2034 # read by `.ci/run`
-stages=(
-    gate quickstart features toolchains advisories install sqlx servers
-    adapter-{consul,kubernetes,zookeeper}
-    determinism models benchmarks
-    mutants-{1..3}
-    simulation-{1..4} chaos-{1..3} chaos_adapter-{consul,kubernetes,zookeeper}
-    chaos_docker chaos_released
+release=(
+    gate advisories semver toolchains features install
+    simulation-5000 chaos-120 chaos_docker chaos_released
+)
+# shellcheck disable=SC2034
+rotation=(
+    quickstart sqlx servers adapter-{consul,kubernetes,zookeeper} determinism models benchmarks
+    mutants-{1..3} simulation-20000 chaos-600 chaos_adapter-{consul,kubernetes,zookeeper}
 )
 
 run_stage() {
@@ -24,18 +25,48 @@ run_stage() {
 
 # Uses only fixed seeds and locked dependencies, so that the same code gets the same verdict.
 stage_gate() {
-    step cargo fmt --all -- --check
-    step cargo fmt --manifest-path benches/suite/Cargo.toml -- --check
-    step cargo fmt --manifest-path stores/Cargo.toml --all -- --check
-    step .ci/luacheck
-    step tests/alerts/run
+    create_scratch
+    step tests/run 2>&1 | tee "$scratch/default"
+    step tests/run --slow 2>&1 | tee "$scratch/slow"
 
-    # The chaos run and many tests wait for servers, so the lints use the idle time.
-    mkdir -p target
-    nice -n 19 .ci/lint >target/lint.log 2>&1 &
-    step env SEED=1 cargo test --locked --all-features --test chaos
-    step bash tests/run
-    wait $! || fail "$(cat target/lint.log)"
+    # The fault search mostly waits, and its checker allows for stalls, so the lints run beside it.
+    step cargo test --locked --all-features --test chaos --no-run
+    step env SEED=1 cargo test --locked --all-features --test chaos >"$scratch/chaos" 2>&1 &
+    step nice -n 19 .ci/lint
+    wait $! || fail "$(cat "$scratch/chaos")"
+    cat "$scratch/chaos"
+
+    grep -hE '^ +Summary|^tests/run: (rounds|left out|PASSED)' "$scratch/default" "$scratch/slow" || true
+}
+
+# Runs the tests and the gate's fault search of the changed components, and the changed files' mutants.
+stage_changed() {
+    local files components component tests='kind(lib) | binary(it)' deployments=
+    files=$(git diff --name-only --no-renames "$BASE" && git ls-files --others --exclude-standard)
+    components=$(.ci/components <<<"$files")
+    echo "components: ${components//$'\n'/ }"
+
+    for component in $components; do
+        case $component in
+            redis)
+                tests+=' | binary(/^(sim|search|redis|failover|hosted|cli)$/)'
+                tests+=' | (binary(conformance) - test(/etcd|postgres|pgbouncer|mysql|sqlite/))'
+                deployments+=,redis-1,redis-3,redis-5,redis-evicting,sentinel,cluster,cluster-sharded
+                ;;
+            etcd) tests+=' | binary(etcd) | test(/etcd/)' deployments+=,etcd ;;
+            postgres) tests+=' | binary(postgres) | test(/postgres|pgbouncer/)' deployments+=,postgres ;;
+            store) tests+=' | binary(/^(stores|search)$/) | test(/mysql|sqlite/)' deployments+=,mariadb,sqlite ;;
+            cli) tests+=' | binary(cli) | kind(bin) | test(/^(cli|verify|messages)::|::cli::/)' ;;
+            consul | kubernetes | zookeeper) step "stores/$component/tests/run" ;;
+            benchmarks) stage_benchmarks ;;
+        esac
+    done
+
+    install_nextest
+    step tests/run --tests --no-fail-fast -E "$tests"
+    step cargo test --workspace --all-features --doc
+    [[ -z $deployments ]] || step env SEED=1 DEPLOYMENT="${deployments#,}" cargo test --all-features --test chaos
+    step env FILES="$files" cargo test --all-features --test mutants
 }
 
 stage_quickstart() {
@@ -48,9 +79,9 @@ stage_quickstart() {
 stage_features() {
     local feature
     for feature in $(features); do
-        step cargo clippy --target-dir target/lint --no-default-features --features "$feature" -- -D warnings
+        step cargo clippy --no-default-features --features "$feature" -- -D warnings
     done
-    step cargo clippy --target-dir target/lint --all-targets -- -D warnings
+    step cargo clippy --all-targets -- -D warnings
     step tests/consumers/run
 }
 
@@ -81,6 +112,13 @@ stage_advisories() {
     fi
     if [[ ${CARGO_NET_OFFLINE:-} == true ]]; then options+=(--disable-fetch); fi
     step cargo deny check "${options[@]}"
+}
+
+stage_semver() {
+    PATH=$PATH:$PWD/target/tools/bin
+    has cargo-semver-checks || step env CARGO_PROFILE_DEV_DEBUG=false \
+        cargo install --debug --locked --root target/tools cargo-semver-checks
+    step cargo semver-checks --package quorumlock --all-features --baseline-root "$(.ci/previous)"
 }
 
 stage_install() {
@@ -130,12 +168,12 @@ stage_adapter() {
 }
 
 history_digest() {
-    RUNS=20 cargo test "$@" --all-features --test search same_seed -- --nocapture | grep '^digest'
+    RUNS=20 cargo test "$@" --all-features --test search same_seed -- --include-ignored --nocapture | grep '^digest'
 }
 
 stage_determinism() {
     local debug release
-    step env RUNS=500 cargo test --release --all-features --test search same_seed
+    step env RUNS=500 cargo test --release --all-features --test search same_seed -- --include-ignored
 
     # A seed that fails in a release build must be reproducible in a debug build.
     debug=$(history_digest)
@@ -145,9 +183,9 @@ stage_determinism() {
 
 # In a release build, these tests use larger inputs and search deeper.
 stage_models() {
-    step cargo test --release --all-features --test sim
-    step env NAMES=1000000 cargo test --release --all-features --test stores memory
-    step cargo test --release --all-features --lib fencing::model -- --nocapture
+    step cargo test --release --all-features --test sim -- --include-ignored
+    step env NAMES=1000000 cargo test --release --all-features --test stores memory -- --include-ignored
+    step cargo test --release --all-features --lib fencing::model -- --include-ignored --nocapture
 }
 
 # Checks that the benchmarks run; their results are ignored.
@@ -158,9 +196,7 @@ stage_benchmarks() {
 }
 
 stage_mutants() {
-    local shards
-    shards=$(printf '%s\n' "${stages[@]}" | grep -c '^mutants-')
-    step env GROUP="$1/$shards" cargo test --all-features --test mutants
+    step env GROUP="$1/3" cargo test --all-features --test mutants
 }
 
 # Sets `results` to an empty directory, from which a release publishes the fault search $1.
@@ -170,28 +206,19 @@ create_results() {
     mkdir -p "$results"
 }
 
-# Every shard draws new seeds, and prints the commands that repeat them.
+# Runs $1 new seeds, and prints the commands that repeat them.
 stage_simulation() {
-    local from=$(((RANDOM * 32768 + RANDOM) * 5000))
-    local searches=(--all-features --test sim --test search -- script_search no_schedule)
-    # Only a debug build checks for overflows.
-    step env FROM="$from" RUNS=126 cargo test "${searches[@]}"
-
-    create_results "simulation-$1"
-    step env HISTORIES="$results" FROM="$from" RUNS=5000 cargo test --release "${searches[@]}"
+    create_results simulation
+    step env HISTORIES="$results" FROM=$(((RANDOM * 32768 + RANDOM) * $1)) RUNS="$1" \
+        cargo test --release --all-features --test sim --test search -- \
+        --include-ignored --nocapture script_search no_schedule
 }
 
-# Two cores can keep four deployments busy.
+# Injects faults for $1 seconds on each deployment.
 stage_chaos() {
-    local deployments
-    case $1 in
-        1) deployments=redis-1,redis-3,redis-5,redis-evicting ;;
-        2) deployments=sentinel,cluster,etcd,cluster-sharded ;;
-        3) deployments=postgres,mariadb,sqlite,redis-docker && provide_redis_image ;;
-    esac
-    create_results "chaos-$1"
-    step env CHAOS_OUT="$results" CHAOS_SECONDS=600 DEPLOYMENT="$deployments" \
-        cargo test --all-features --release --test chaos
+    provide_redis_image
+    create_results chaos
+    step env CHAOS_OUT="$results" CHAOS_SECONDS="$1" cargo test --all-features --release --test chaos
 }
 
 stage_chaos_adapter() {
@@ -206,11 +233,12 @@ stage_chaos_docker() {
     step docker/chaos
 }
 
+# Runs one dense schedule on each deployment.
 stage_chaos_released() {
     local released
     provide_redis_image
     released=$(tests/chaos/released/build)
     create_results chaos_released
-    step env CHAOS_OUT="$results" CHAOS_RELEASED="$released" CHAOS_SECONDS=300 \
+    step env CHAOS_OUT="$results" CHAOS_RELEASED="$released" CHAOS_SECONDS=0 \
         cargo test --all-features --release --test chaos
 }

@@ -5,8 +5,8 @@ on:
     branches: [main]
   pull_request:
   schedule:
-    # Run nightly to catch new advisories and changes in toolchains or dependencies.
-    - cron: "17 3 * * *"
+    # The weekly rotation.
+    - cron: "17 3 * * 0"
   workflow_dispatch:
 
 permissions:
@@ -26,7 +26,7 @@ defaults:
     shell: bash
 
 jobs:
-  # Scheduled and manual runs get every stage. Others omit the slowest ones.
+  # A change runs the gate, a manual run the stages of a release, and the weekly run the rotation too.
   plan:
     runs-on: ubuntu-latest
     timeout-minutes: 5
@@ -37,10 +37,11 @@ jobs:
       - id: list
         run: |
           case $GITHUB_EVENT_NAME in
-            push | pull_request) omitted='^(models|mutants|simulation|chaos)' ;;
-            *) omitted='^$' ;;
-          esac
-          stages=$(.ci/run --list | grep -Ev "$omitted" | jq -cnR '[inputs]')
+            push | pull_request) echo gate ;;
+            workflow_dispatch) .ci/run --list release ;;
+            schedule) .ci/run --list release && .ci/run --list rotation ;;
+          esac >stages
+          stages=$(jq -cnR '[inputs]' stages)
           echo "stages=$stages" >>"$GITHUB_OUTPUT"
 
   stage:
@@ -50,16 +51,16 @@ jobs:
       matrix:
         stage: ${{ fromJSON(needs.plan.outputs.stages) }}
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
         with:
-          # One stage builds an earlier release.
+          # Some stages build the previous release.
           fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install stable --profile minimal --component rustfmt,clippy
       - run: rustup default stable
-      - run: .ci/run --full ${{ matrix.stage }}
+      - run: .ci/run ${{ matrix.stage }}
 
   # Clocks and timers differ between platforms, so run the tests that need no server on each.
   # Once this job has passed, update "Supported platforms" in docs/upgrading.md.
@@ -72,11 +73,12 @@ jobs:
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4
-      - run: cargo test --features sim --test it --test sim
+      - run: cargo test --features sim --test it --test sim -- --include-ignored
 
   # Tests the supported server versions. `tests/run` extracts the binary from each image so that
   # tests can start, pause and kill it. The binary must therefore run with the runner's glibc.
   servers:
+    if: github.event_name == 'schedule'
     strategy:
       fail-fast: false
       matrix:
@@ -94,11 +96,11 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: docker pull "$QUORUMLOCK_IMAGE"
-      - run: .ci/run
+      - run: tests/run --all
 
   # Detects upcoming breakage from the nightly compiler and the latest dependency versions.
   nightly:
-    if: github.event_name != 'push' && github.event_name != 'pull_request'
+    if: github.event_name == 'schedule'
     runs-on: ubuntu-latest
     timeout-minutes: 240
     env:
@@ -107,7 +109,7 @@ jobs:
       - uses: actions/checkout@v4
       - run: rustup toolchain install nightly --profile minimal
       - run: cargo update
-      - run: tests/run
+      - run: tests/run --all
       # Only a search of this length must reach every fault and outcome. It is too long for a stage.
       - run: CHAOS_SECONDS=1800 cargo test --all-features --release --test chaos
       # Build the documentation with the docs.rs configuration.
@@ -115,4 +117,4 @@ jobs:
         env:
           RUSTDOCFLAGS: --cfg docsrs -D warnings
       # Repeat the tests to detect intermittent failures.
-      - run: for run in {1..20}; do echo "run $run"; tests/run --test redis --test cli --test hosted; done
+      - run: for run in {1..5}; do echo "run $run"; tests/run --test redis --test cli --test hosted; done

@@ -2,10 +2,11 @@
 
 use std::{fs, process::Command};
 
-use crate::read;
+use crate::{read, root};
 
 const STAGES: &str = "
-stages=(gate broken lacking last)
+release=(gate broken lacking last)
+rotation=(weekly)
 run_stage() {
     case $1 in
         broken) false; true ;;
@@ -32,27 +33,51 @@ fn run(args: &[&str]) -> (i32, String) {
 }
 
 #[test]
-fn full_run_continues_after_a_failure_and_reports_each_stage() {
+fn release_continues_after_a_failure_and_reports_each_stage() {
     let summary = "gate passed broken FAILED lacking SKIPPED last passed";
-    assert_eq!(run(&["--full"]), (1, summary.into()));
+    assert_eq!(run(&["release"]), (1, summary.into()));
 }
 
 #[test]
 fn only_the_selected_stages_run() {
     assert_eq!(run(&[]), (0, "gate passed".into()));
-    assert_eq!(run(&["--full", "last"]), (0, "last passed".into()));
+    assert_eq!(run(&["rotation"]), (0, "weekly passed".into()));
+    assert_eq!(run(&["last"]), (0, "last passed".into()));
 }
 
 #[test]
 fn skipped_stage_is_not_a_pass() {
-    assert_eq!(run(&["--full", "lacking", "last"]), (77, "lacking SKIPPED last passed".into()));
+    assert_eq!(run(&["lacking", "last"]), (77, "lacking SKIPPED last passed".into()));
 }
 
 #[test]
 fn unknown_stage_is_refused_before_any_runs() {
     for args in
-        [&["--full", "gate", "typo"][..], &["--full", "gate broken"], &["--full", ""], &["gate"]]
+        [&["gate", "typo"][..], &["gate broken"], &["gate", ""], &["--changed", "no-such-commit"]]
     {
         assert_eq!(run(args), (64, String::new()), "{args:?}");
+    }
+}
+
+fn components(paths: &[&str]) -> String {
+    let mut command = Command::new("bash");
+    command.args(["-c", r#"printf '%s\n' "$@" | bash .ci/components"#, "bash"]).args(paths);
+    let output = command.current_dir(root()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap().trim().replace('\n', " ")
+}
+
+#[test]
+fn shared_or_unlisted_path_selects_every_component() {
+    assert_eq!(components(&["docs/guide.md"]), "");
+    assert_eq!(
+        components(&["src/backend/etcd/lease.rs", "src/bin/quorumlock/main.rs"]),
+        "cli etcd"
+    );
+    for path in ["src/client/mod.rs", "Cargo.lock", "new/file"] {
+        assert_eq!(
+            components(&[path]),
+            "cli consul etcd kubernetes postgres redis store zookeeper"
+        );
     }
 }

@@ -59,3 +59,53 @@ async fn release_after_a_hand_over_succeeds_when_a_voter_crashes() {
     cluster.crash(0);
     guard.unwrap().release().await.unwrap();
 }
+
+/// The duplicate of an offer outlives the vote that it was for, and the record of its number.
+#[tokio::test(start_paused = true)]
+async fn late_duplicate_does_not_give_away_a_vote_of_the_last_request() {
+    const QUEUE: &str = "quorumlock:wait:r";
+    let options = LockOptions::new().ttl(MS(1_000)).without_renewal();
+    let mut wins = 0;
+    for seed in 0..20 {
+        let cluster = SimCluster::with_seed(3, seed);
+        let (earlier_process, earlier) = process(&cluster).await;
+        let (later_process, later) = process(&cluster).await;
+        (0..3).for_each(|node| cluster.set_key(node, KEY, Some("another"), Some(MS(60_000))));
+
+        // The earlier waiter is paused, and loses its queue entries.
+        let earlier = earlier.with_options(options);
+        let task = earlier_process.clone();
+        let rival = tokio::spawn(async move { task.run(earlier.acquire("r")).await });
+        sleep(MS(10)).await;
+        earlier_process.pause();
+        (0..3).for_each(|node| cluster.delete_key(node, QUEUE));
+
+        // The later one gets the vote of node 0, offers it, and is paused beyond its timeout.
+        cluster.delete_key(0, KEY);
+        let later = later.with_options(options.wait_timeout(MS(1_000)));
+        let task = later_process.clone();
+        let winner = tokio::spawn(async move { task.run(later.acquire("r")).await });
+        sleep(MS(500)).await;
+        let mut duplicates = LinkFaults::default();
+        duplicates.duplicate_request = 100;
+        duplicates.duplicate_delay_ms = 2_200;
+        later_process.set_link(0, duplicates);
+        sleep(MS(210)).await;
+        later_process.set_link(0, LinkFaults::default());
+        later_process.pause();
+        sleep(MS(1_100)).await;
+
+        // Any release on node 0 would discard the record too.
+        cluster.delete_key(0, QUEUE);
+        cluster.delete_key(1, KEY);
+        later_process.resume();
+        let Ok(guard) = winner.await.unwrap().unwrap() else { continue };
+        wins += 1;
+
+        cluster.delete_key(2, KEY);
+        earlier_process.resume();
+        let _rival = rival.await.unwrap().unwrap().unwrap();
+        assert!(guard.is_lost(), "seed {seed}: two holders");
+    }
+    assert!(wins >= 15, "the last request won only {wins} times");
+}

@@ -114,3 +114,28 @@ async fn run_fails_for_a_read_only_user() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn standby_starts_only_after_a_revoked_command_has_ended() {
+    // The kernel's lock is free exactly when no other copy of the command runs.
+    let script =
+        "trap '' TERM; exec 9>running; flock -n 9 || echo overlap >>log; echo started >>log
+        while :; do sleep 0.1; done";
+    for subcommand in [&["cron", "job", "* * * * * *"][..], &["lead", "job"], &["run", "job"]] {
+        let etcds = Etcds::start(1);
+        let urls = url_list(&etcds);
+        let folder = tempfile::tempdir().unwrap();
+        let log = || std::fs::read_to_string(folder.path().join("log")).unwrap_or_default();
+        let _hosts = [(); 2].map(|()| {
+            let mut host = tokio::process::Command::new(env!("CARGO_BIN_EXE_quorumlock"));
+            host.env("QUORUMLOCK_NODES", &urls).args(subcommand).args(["sh", "-c", script]);
+            host.current_dir(&folder).kill_on_drop(true).spawn().unwrap()
+        });
+
+        support::eventually("the command", LIMIT, || !log().is_empty());
+        output(&urls, &["revoke", "--yes", "job"]);
+        support::eventually("its successor", LIMIT, || log().matches("started").count() == 2);
+        assert!(!log().contains("overlap"), "{subcommand:?}");
+    }
+}

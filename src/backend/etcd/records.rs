@@ -16,10 +16,7 @@ use super::{
     timing::RETRY_TIMEOUT,
 };
 use crate::{
-    backend::{
-        interface::{NewRecord, RecordKind},
-        metrics::Reason,
-    },
+    backend::interface::{NewRecord, RecordKind},
     types::{
         Answer, LockParams, NodeFailure, NodeOutcome, NodeReport, NodeReports, Record, Retention,
         millis,
@@ -141,7 +138,7 @@ fn is_refusal(node: &NodeReport) -> bool {
 async fn as_holder(claim: &Claim, operation: TxnOp) -> Result<TxnResponse, NodeReports> {
     let reply = claim.if_present(Class::Record, RETRY_TIMEOUT, operation).await?;
     if !reply.value.succeeded() {
-        claim.lease.lose(Reason::Gone);
+        claim.lease.lose_key();
         return Err(reply.report(Answer::Missing));
     }
     Ok(reply.value)

@@ -3,3 +3,4 @@
 mod campaign;
 mod leading;
 mod partitions;
+mod revocation;

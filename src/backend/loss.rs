@@ -89,6 +89,10 @@ struct State {
     failure: Option<Box<str>>,
     /// Whether a closure has received the guard and has not returned.
     is_lent: bool,
+    /// How many closures, futures and tokens a loss would cancel. A lent guard counts until it ends.
+    workers: u32,
+    /// Whether the loss is the expiry of a lock without renewal, and has cancelled nothing.
+    is_planned: bool,
     role: Role,
     terms: Terms,
     /// `None` until the lock has a guard.
@@ -128,7 +132,9 @@ impl State {
             Role::ScheduledJob if self.is_lent => "job cancelled because its lock was lost",
             Role::ScheduledJob | Role::Plain => "lock lost",
         };
-        Some((log, Loss { lock, effect, reason, terms: self.terms, failure: self.failure.take() }))
+        self.is_planned = self.workers == 0 && log.is_unrenewed_expiry(reason, &self.terms);
+        let Self { terms, is_planned, .. } = *self;
+        Some((log, Loss { lock, effect, reason, terms, is_planned, failure: self.failure.take() }))
     }
 }
 
@@ -246,7 +252,25 @@ impl LossSignal {
     }
 
     pub(crate) fn set_lent(&self, is_lent: bool) {
-        self.state().is_lent = is_lent;
+        let mut state = self.state();
+        state.is_lent = is_lent;
+        state.workers = state.workers.saturating_add(is_lent.into());
+    }
+
+    /// Records work that a loss would cancel.
+    pub(crate) fn add_worker(&self) {
+        let mut state = self.state();
+        state.workers = state.workers.saturating_add(1);
+    }
+
+    /// Records that such work has finished under the lock.
+    pub(crate) fn remove_worker(&self) {
+        let mut state = self.state();
+        state.workers = state.workers.saturating_sub(1);
+    }
+
+    pub(crate) fn is_planned(&self) -> bool {
+        self.state().is_planned
     }
 
     pub(crate) fn set_role(&self, role: Role) {

@@ -104,7 +104,7 @@ impl Drop for LockGuard {
         self.context.held.remove(&self.lease);
 
         if let Some(span) = &self.span {
-            spans::end_hold(span, self.token, self.lease.loss().reason());
+            spans::end_hold(span, self.token, self.lease.loss());
         }
     }
 }
@@ -195,6 +195,7 @@ impl LockGuard {
     /// ```
     #[must_use]
     pub fn cancellation_token(&self) -> CancellationToken {
+        self.lease.loss().add_worker();
         self.lease.loss().listeners().ended.child_token()
     }
 
@@ -208,6 +209,7 @@ impl LockGuard {
     /// That cancellation does not count as a loss.
     #[must_use]
     pub fn lost_token(&self) -> CancellationToken {
+        self.lease.loss().add_worker();
         self.lease.loss().listeners().lost.child_token()
     }
 

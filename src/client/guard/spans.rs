@@ -3,8 +3,8 @@
 use tracing::{Level, Span, field::Empty, level_filters::LevelFilter};
 
 use crate::{
-    backend::metrics::Reason,
-    types::{AcquireError, FencingToken},
+    backend::{loss::LossSignal, metrics::Reason},
+    types::{AcquireError, FencingToken, LockParams},
 };
 
 /// The field from which `tracing-opentelemetry` takes a span's status.
@@ -13,6 +13,21 @@ const STATUS: &str = "otel.status_code";
 /// If any crate enables tracing's `log` feature, even a disabled span has a cost at each poll.
 fn if_enabled(create: impl FnOnce() -> Span) -> Span {
     if LevelFilter::current() >= Level::DEBUG { create() } else { Span::none() }
+}
+
+/// What a caller does if the lock is held.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::client) enum IfHeld {
+    /// A refusal is a timeout.
+    Wait,
+    /// A refusal is an expected outcome.
+    Skip,
+}
+
+impl IfHeld {
+    pub(in crate::client) fn of(params: &LockParams) -> Self {
+        if params.queues() { Self::Wait } else { Self::Skip }
+    }
 }
 
 /// Records the outcome `cancelled` if it is dropped before it has ended.
@@ -36,7 +51,11 @@ impl AcquireSpan {
     }
 
     /// The outcomes are those of the acquisition metric. An unfenced lock has no token.
-    pub(in crate::client) fn end(mut self, result: Result<Option<FencingToken>, &AcquireError>) {
+    pub(in crate::client) fn end(
+        mut self,
+        result: Result<Option<FencingToken>, &AcquireError>,
+        if_held: IfHeld,
+    ) {
         if self.span.is_disabled() {
             return;
         }
@@ -47,7 +66,12 @@ impl AcquireSpan {
             Err(_) => "failed",
         };
         record_token(&self.span, result.unwrap_or_default());
-        self.span.record(STATUS, if result.is_ok() { "OK" } else { "ERROR" });
+
+        let is_planned = match result {
+            Ok(_) | Err(AcquireError::ShutDown) => true,
+            Err(error) => error.is_contended() && if_held == IfHeld::Skip,
+        };
+        self.span.record(STATUS, if is_planned { "OK" } else { "ERROR" });
     }
 }
 
@@ -70,10 +94,11 @@ pub(super) fn release(lock: &str, hold: Option<&Span>) -> Span {
     if_enabled(|| tracing::debug_span!(parent: hold.and_then(Span::id), "release", lock))
 }
 
-pub(super) fn end_hold(span: &Span, token: Option<FencingToken>, loss: Option<Reason>) {
-    let (outcome, status) = match loss {
+pub(super) fn end_hold(span: &Span, token: Option<FencingToken>, loss: &LossSignal) {
+    let (outcome, status) = match loss.reason() {
         None => ("released", "OK"),
         Some(Reason::ShutDown) => ("shutdown", "OK"),
+        Some(Reason::Expired) if loss.is_planned() => ("expired", "OK"),
         Some(Reason::Expired | Reason::Gone) => ("lost", "ERROR"),
     };
     record_token(span, token);

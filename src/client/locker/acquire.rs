@@ -12,7 +12,11 @@ use crate::{
         metrics::Waiting,
         status::{NodeEvents, NodeStatus, StatusReceiver},
     },
-    client::guard::{Guard, LockGuard, fenced_guard::FencedGuard, spans::AcquireSpan},
+    client::guard::{
+        Guard, LockGuard,
+        fenced_guard::FencedGuard,
+        spans::{AcquireSpan, IfHeld},
+    },
     runtime::boxed_sync,
     types::{
         AcquireError, Defaults, Drained, LockOptions, LockParams, OptionsError, RawKeyError,
@@ -212,16 +216,18 @@ impl Locker {
             // Boxed to keep the futures of other acquisitions small.
             return Box::pin(self.acquire_with_reserve(name, params)).await;
         }
-        self.guarded(name, self.backend.acquire(name, params, G::IS_FENCED)).await
+        self.guarded(name, IfHeld::of(params), self.backend.acquire(name, params, G::IS_FENCED))
+            .await
     }
 
     /// Like [`granted`](Self::granted), but returns a guard.
     pub(in crate::client) async fn guarded<G: Guard>(
         &self,
         name: &str,
+        if_held: IfHeld,
         acquire: Pending<'_, Grant>,
     ) -> Result<G, AcquireError> {
-        let grant = self.granted(name, G::IS_FENCED, acquire).await?;
+        let grant = self.granted(name, G::IS_FENCED, if_held, acquire).await?;
         Ok(G::new(grant, Arc::clone(&self.context)))
     }
 
@@ -230,6 +236,7 @@ impl Locker {
         &self,
         name: &str,
         is_fenced: bool,
+        if_held: IfHeld,
         acquire: Pending<'_, Grant>,
     ) -> Result<Grant, AcquireError> {
         check_runtime()?;
@@ -240,7 +247,7 @@ impl Locker {
         let grant = self.background.until_closing(acquire).instrument(span.span.clone()).await;
         let grant = grant.unwrap_or(Err(AcquireError::ShutDown));
         waiting.ended(&grant);
-        span.end(grant.as_ref().map(|grant| is_fenced.then_some(grant.token)));
+        span.end(grant.as_ref().map(|grant| is_fenced.then_some(grant.token)), if_held);
 
         grant.map_err(|mut error: AcquireError| {
             if let AcquireError::Contended(attempt) = &mut error {

@@ -8,6 +8,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::{sync::OwnedSemaphorePermit, time::sleep};
 
 use super::Locker;
+use crate::client::guard::spans::IfHeld;
 use crate::{
     backend::interface::Grant,
     client::guard::Guard,
@@ -26,7 +27,7 @@ impl Locker {
     ) -> Result<G, AcquireError> {
         let mut permit = None;
         let acquire = self.wait_or_poll(name, params, G::IS_FENCED, &mut permit);
-        let grant = self.granted(name, G::IS_FENCED, Box::pin(acquire)).await?;
+        let grant = self.granted(name, G::IS_FENCED, IfHeld::of(params), Box::pin(acquire)).await?;
 
         let context = match permit {
             Some(permit) => Arc::new(self.context.holding(permit)),

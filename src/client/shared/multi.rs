@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    backend::loss::LossSignal,
     client::{
         guard::{Guard, LockGuard, enclosing::Scope, fenced_guard::FencedGuard},
         locker::{
@@ -66,7 +67,8 @@ impl<G: Borrow<LockGuard> + Into<LockGuard>> AllGuard<G> {
     /// locks is lost. See [`LockGuard::cancellation_token`].
     #[must_use]
     pub fn cancellation_token(&self) -> CancellationToken {
-        let listeners = self.guards.iter().map(|guard| guard.borrow().lease().loss().listeners());
+        self.losses().for_each(LossSignal::add_worker);
+        let listeners = self.losses().map(LossSignal::listeners);
         listeners.fold(CancellationToken::new(), |token, lock| lock.share(token)).child_token()
     }
 
@@ -82,12 +84,20 @@ impl<G: Borrow<LockGuard> + Into<LockGuard>> AllGuard<G> {
     ///
     /// Dropping the future cancels `work`. The locks stay held.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, RunError> {
-        let enter = || Scope::enter(self.guards.iter().map(|guard| guard.borrow().loss()));
+        self.losses().for_each(LossSignal::add_worker);
+        let enter = || Scope::enter(self.losses());
         let output = Box::pin(until_lost(enter, || self.is_lost(), self.lost(), pin!(work))).await;
         match output {
-            Some(output) if !self.is_lost() => Ok(output),
+            Some(output) if !self.is_lost() => {
+                self.losses().for_each(LossSignal::remove_worker);
+                Ok(output)
+            }
             _ => Err(RunError::Lost),
         }
+    }
+
+    fn losses(&self) -> impl Iterator<Item = &LossSignal> {
+        self.guards.iter().map(|guard| guard.borrow().loss())
     }
 
     /// Returns the individual guards, sorted by lock name.

@@ -20,6 +20,7 @@ use std::time::Duration;
 use futures::{FutureExt, TryFutureExt};
 use tokio::time::sleep;
 
+use crate::client::guard::spans::IfHeld;
 use crate::{
     client::{
         guard::{Guard, LockGuard, fenced_guard::FencedGuard},
@@ -264,7 +265,8 @@ impl Locker {
     }
 
     async fn take_gate<G: Guard>(&self, gate: &str, params: LockParams) -> Result<G, AcquireError> {
-        self.guarded(gate, self.backend.acquire(gate, &params, G::IS_FENCED)).await
+        self.guarded(gate, IfHeld::of(&params), self.backend.acquire(gate, &params, G::IS_FENCED))
+            .await
     }
 
     /// Resolves when the gate has a writer, or has stopped changing hands.

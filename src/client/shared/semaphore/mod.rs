@@ -12,6 +12,7 @@ use futures::FutureExt;
 use tokio::time::sleep;
 
 use self::dispatcher::Dispatcher;
+use crate::client::guard::spans::IfHeld;
 use crate::{
     backend::interface::Grant,
     client::{guard::LockGuard, locker::Locker, slots::Slots},
@@ -97,7 +98,8 @@ impl Locker {
         slots: &Slots,
         wait: Duration,
     ) -> Result<LockGuard, AcquireError> {
-        self.guarded(&slots.name, Box::pin(self.wait_for_slot(slots, wait))).await
+        let if_held = if wait.is_zero() { IfHeld::Skip } else { IfHeld::Wait };
+        self.guarded(&slots.name, if_held, Box::pin(self.wait_for_slot(slots, wait))).await
     }
 
     /// Joins the client's local queue for the semaphore, and waits for a slot, which is the lock

@@ -9,6 +9,7 @@ use futures::{
     future::{join_all, try_join_all},
 };
 
+use crate::client::guard::spans::IfHeld;
 use crate::{
     client::{guard::LockGuard, locker::Locker, shared::multi::AllGuard, slots::Slots},
     types::{AcquireError, LockParams, options::check_count},
@@ -75,10 +76,13 @@ impl Locker {
         loop {
             let gate_params = LockParams { wait: left(), ..params };
             let acquire = self.backend.acquire(&gate_name, &gate_params, false);
-            let gate: LockGuard = self.guarded(&gate_name, acquire).await.map_err(|error| {
-                let cause = || "an earlier call is still collecting its permits".to_owned();
-                error.waited(elapsed()).held_because(cause)
-            })?;
+            let gate: LockGuard = self
+                .guarded(&gate_name, IfHeld::of(&gate_params), acquire)
+                .await
+                .map_err(|error| {
+                    let cause = || "an earlier call is still collecting its permits".to_owned();
+                    error.waited(elapsed()).held_because(cause)
+                })?;
 
             let requests = try_join_all((0..wanted).map(|_| self.take_slot(slots, left())));
             let expiry = if let Ok(collected) = gate.run(requests).await {

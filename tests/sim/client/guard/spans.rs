@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use quorumlock::{LockOptions, Locker};
+use quorumlock::{LockOptions, Locker, RunError};
 use tokio::time::{sleep, timeout};
 use tracing::{
     Subscriber,
@@ -80,5 +80,23 @@ async fn spans_record_the_outcome_the_status_and_the_token() {
         "acquire OK granted",
         "hold ERROR lost",
     ];
+    assert_eq!(*closed.0.lock().unwrap(), expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn planned_outcomes_are_not_errors() {
+    let closed = Closed::default();
+    let _default = set_default(tracing_subscriber::registry().with(closed.clone()));
+    tracing::callsite::rebuild_interest_cache();
+    let locker = Locker::open("memory://").await.unwrap();
+
+    let unrenewed = locker.with_options(LockOptions::new().without_renewal());
+    let guard = unrenewed.acquire("x").await.unwrap();
+    let skipped = locker.try_run("x", async |_| Ok::<_, RunError>(())).await;
+    assert_eq!(skipped, Ok(None));
+    sleep(MINUTE).await;
+    drop(guard);
+
+    let expected = ["acquire OK granted", "acquire OK held", "hold OK expired"];
     assert_eq!(*closed.0.lock().unwrap(), expected);
 }

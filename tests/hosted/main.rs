@@ -41,6 +41,8 @@ mod serverless;
 mod sockets;
 #[cfg(feature = "rustls")]
 mod tls;
+#[cfg(feature = "rustls")]
+mod renewed_certificates;
 #[cfg(all(feature = "cli", target_os = "linux", target_env = "gnu"))]
 mod verify;
 

@@ -29,6 +29,7 @@ pub mod timing;
 pub mod futures;
 pub mod seeds;
 pub mod logs;
+pub mod certificates;
 pub mod admit;
 pub mod own_releases;
 pub mod headroom;

@@ -6,24 +6,58 @@
 //!
 //! The channel also handles a cluster without authentication ([`anonymous`]).
 
-use std::mem;
+use std::{mem, sync::Arc};
 
 use etcd_client::{BalancedChannelBuilder, Channel};
-use futures::TryFutureExt;
 use http_body_util::BodyExt;
-use tokio::sync::mpsc::Sender;
+use tokio::sync::mpsc::{self, Receiver, Sender};
 use tonic::{
     body::Body,
-    codegen::http::{Request, Response},
+    codegen::http::Request,
     transport::{self, Endpoint, Uri, channel::Change},
 };
 use tower::{BoxError, ServiceExt, service_fn, util::BoxCloneSyncService};
 
 use super::anonymous;
+use crate::runtime::Mutex;
 
 const KEEP_ALIVE_PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
-pub(super) struct ChannelBuilder;
+#[derive(Clone, Default)]
+pub(super) struct ChannelBuilder {
+    /// Replaces the TLS settings of the endpoint.
+    #[cfg(feature = "rustls")]
+    pub(super) tls: Option<crate::types::tls::files::LiveConfig>,
+}
+
+/// The member's connection, which is replaced whenever the client adds its endpoint again.
+struct Connection {
+    builder: ChannelBuilder,
+    changes: Receiver<Change<Uri, Endpoint>>,
+    channel: Option<transport::Channel>,
+}
+
+impl Connection {
+    fn current(&mut self) -> Option<transport::Channel> {
+        while let Ok(change) = self.changes.try_recv() {
+            if let Change::Insert(_, endpoint) = change {
+                self.channel = Some(self.builder.connect_lazy(endpoint));
+            }
+        }
+        self.channel.clone()
+    }
+}
+
+impl ChannelBuilder {
+    #[allow(clippy::unused_self, clippy::needless_pass_by_value, reason = "needed for TLS")]
+    fn connect_lazy(&self, endpoint: Endpoint) -> transport::Channel {
+        #[cfg(feature = "rustls")]
+        if let Some(config) = &self.tls {
+            return super::tls::channel(endpoint, config.clone());
+        }
+        endpoint.connect_lazy()
+    }
+}
 
 impl BalancedChannelBuilder for ChannelBuilder {
     type Error = transport::Error;
@@ -32,21 +66,23 @@ impl BalancedChannelBuilder for ChannelBuilder {
         self,
         buffer_size: usize,
     ) -> Result<(Channel, Sender<Change<Uri, Endpoint>>), Self::Error> {
-        let (channel, endpoints) = transport::Channel::balance_channel(buffer_size);
+        let (endpoints, changes) = mpsc::channel(buffer_size);
+        let connection = Arc::new(Mutex::new(Connection { builder: self, changes, channel: None }));
         let service = service_fn(move |mut request: Request<Body>| {
             let is_keep_alive = request.uri().path() == KEEP_ALIVE_PATH;
             let is_login = request.uri().path() == anonymous::LOGIN_PATH;
             let is_anonymous = anonymous::strip_empty_token(&mut request);
 
-            let adapt = move |mut response: Response<Body>| async move {
+            let channel = connection.lock().current();
+            async move {
+                let mut response = channel.ok_or("no endpoint")?.oneshot(request).await?;
                 if is_login {
                     response = anonymous::accept_login(anonymous::hoist_status(response).await);
                 } else if is_anonymous {
                     response = anonymous::expire_login(anonymous::hoist_status(response).await);
                 }
-                Ok(if is_keep_alive { response.map(repeat_reply) } else { response })
-            };
-            channel.clone().oneshot(request).map_err(BoxError::from).and_then(adapt)
+                Ok::<_, BoxError>(if is_keep_alive { response.map(repeat_reply) } else { response })
+            }
         });
         Ok((Channel::Custom(BoxCloneSyncService::new(service)), endpoints))
     }

@@ -6,6 +6,7 @@ use etcd_client::ConnectOptions;
 use percent_encoding::percent_decode_str;
 use url::Url;
 
+use super::channel::ChannelBuilder;
 use crate::{
     runtime::lookup_timer::LookupTimer,
     types::{ConfigError, NodeName, redacted},
@@ -20,6 +21,7 @@ pub(crate) struct Endpoint {
     /// An HTTP or HTTPS URL. The credentials are in `options`.
     pub(super) url: String,
     pub(super) options: ConnectOptions,
+    pub(super) channel: ChannelBuilder,
     pub(super) lookups: LookupTimer,
 }
 
@@ -66,6 +68,7 @@ impl Endpoint {
             name: NodeName::new(&name),
             url: format!("{scheme}://{name}"),
             options,
+            channel: ChannelBuilder::default(),
             lookups: LookupTimer::new(host),
         })
     }
@@ -74,19 +77,18 @@ impl Endpoint {
     #[cfg(feature = "rustls")]
     pub(crate) fn with_tls(
         self,
-        tls: Option<etcd_client::TlsOptions>,
+        tls: Option<crate::types::tls::files::LiveConfig>,
     ) -> Result<Self, ConfigError> {
-        let tls = match (self.url.starts_with("https:"), tls) {
-            (true, Some(tls)) => tls,
-            (true, None) => etcd_client::TlsOptions::new().with_enabled_roots(),
-            (false, Some(_)) => {
-                return Err(ConfigError::Incompatible {
-                    option: "tls",
-                    requirement: "etcds:// URLs",
-                });
+        match (self.url.starts_with("https:"), tls) {
+            (true, Some(tls)) => Ok(Self { channel: ChannelBuilder { tls: Some(tls) }, ..self }),
+            (true, None) => {
+                let tls = etcd_client::TlsOptions::new().with_enabled_roots();
+                Ok(Self { options: self.options.with_tls(tls), ..self })
             }
-            (false, None) => return Ok(self),
-        };
-        Ok(Self { options: self.options.with_tls(tls), ..self })
+            (false, Some(_)) => {
+                Err(ConfigError::Incompatible { option: "tls", requirement: "etcds:// URLs" })
+            }
+            (false, None) => Ok(self),
+        }
     }
 }

@@ -29,6 +29,7 @@ pub(super) struct Member {
     pub(super) name: NodeName,
     url: String,
     options: ConnectOptions,
+    channel: ChannelBuilder,
     pub(super) connect_timeout: Duration,
     pub(super) lookups: LookupTimer,
     pub(super) in_flight: Arc<InFlight>,
@@ -65,7 +66,7 @@ impl State {
 
 impl Member {
     pub(super) fn new(
-        Endpoint { name, url, options, lookups }: Endpoint,
+        Endpoint { name, url, options, channel, lookups }: Endpoint,
         connect_timeout: Duration,
         cluster_ids: Arc<ClusterIds>,
     ) -> Self {
@@ -73,6 +74,7 @@ impl Member {
             name,
             url,
             options,
+            channel,
             connect_timeout,
             lookups,
             in_flight: Arc::default(),
@@ -142,7 +144,7 @@ impl Member {
         let urls = [self.url.clone()];
         let options = Some(self.options.clone());
         let connect =
-            Box::pin(Client::connect_with_balanced_channel(urls, options, ChannelBuilder));
+            Box::pin(Client::connect_with_balanced_channel(urls, options, self.channel.clone()));
         let limit = self.connect_timeout;
         let lookups = self.lookups.clone();
 

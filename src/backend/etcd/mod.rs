@@ -2,9 +2,11 @@
 
 mod keys;
 mod dispatcher;
-pub(crate) mod endpoint;
 mod anonymous;
+#[cfg(feature = "rustls")]
+pub(crate) mod tls;
 mod channel;
+pub(crate) mod endpoint;
 mod cluster;
 mod member;
 mod timing;

@@ -54,8 +54,7 @@ pub(super) async fn open(
     // Record whether a TLS handshake starts. If none does, a retry without TLS would only repeat the first
     // attempt.
     let has_started = Arc::new(AtomicBool::new(false));
-    let handshake =
-        || Observed { inner: tls.clone().handshake, has_started: Arc::clone(&has_started) };
+    let handshake = || Observed { inner: tls.handshake(), has_started: Arc::clone(&has_started) };
     let (client, mut connection) = match config.connect(handshake()).await {
         Ok(opened) => opened,
         Err(first) if can_fall_back(&config, &first) && has_started.load(Ordering::Relaxed) => {

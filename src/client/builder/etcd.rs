@@ -30,10 +30,7 @@ impl LockerBuilder {
         }
 
         #[cfg(feature = "rustls")]
-        let tls = match &self.connection.tls {
-            Some(tls) => Some(tls.for_etcd()?),
-            None => None,
-        };
+        let tls = self.connection.tls.clone().map(crate::backend::etcd::tls::load).transpose()?;
         let defaults = Endpoint::default_options(self.connection.timeout);
 
         let mut endpoints = Vec::new();

@@ -18,7 +18,10 @@ impl LockerBuilder {
     /// The client opens its own connections, so an exhausted pool cannot delay a renewal. Each new
     /// one uses the pool's current user and password, which `PgPool::set_connect_options` can rotate.
     /// If the pool's server, database or TLS settings change, new connections fail, because other
-    /// clients may still hold locks in the old database. The pool's `after_connect` hook does not run.
+    /// clients may still hold locks in the old database.
+    ///
+    /// The pool's `after_connect` hook does not run. If it calls `SET ROLE`, a rotated user has no access to the
+    /// schema that its predecessor created; run `ALTER ROLE … SET role` for each user instead.
     /// As in libpq, `sslrootcert` replaces the system's root certificates instead of adding to them.
     ///
     /// This replaces [`urls`](Self::urls) and [`credentials`](Self::credentials).

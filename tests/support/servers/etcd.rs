@@ -67,7 +67,13 @@ impl Etcds {
 
     /// Like [`with_tls`](Self::with_tls), but clients must present the same certificate.
     #[track_caller]
-    pub fn with_mutual_tls([certificate, key]: &[String; 2]) -> Self {
+    pub fn with_mutual_tls(files: &[String; 2]) -> Self {
+        Self::with_client_ca(files, &files[0])
+    }
+
+    /// Like [`with_tls`](Self::with_tls), but clients must present a certificate of this CA.
+    #[track_caller]
+    pub fn with_client_ca([certificate, key]: &[String; 2], ca: &str) -> Self {
         Self::launch(
             1,
             "https",
@@ -79,7 +85,7 @@ impl Etcds {
                 key,
                 "--client-cert-auth",
                 "--trusted-ca-file",
-                certificate,
+                ca,
             ],
         )
     }

@@ -11,8 +11,12 @@ use tokio_postgres_rustls::MakeRustlsConnect as Handshake;
 #[cfg(feature = "rustls")]
 use {
     super::verifier::{self, Trust},
-    crate::types::tls::TlsOptions,
-    fred::rustls::{ClientConfig, sign::CertifiedKey},
+    crate::types::tls::{
+        TlsOptions, certificates,
+        files::{LiveConfig, Pem, Pems, Source},
+        read_identity, system_roots,
+    },
+    fred::rustls::{ClientConfig, RootCertStore},
 };
 
 use super::RootSource;
@@ -172,18 +176,29 @@ fn exists(path: &str) -> bool {
     is_pem(path) || Path::new(path).exists()
 }
 
-/// sqlx accepts the contents of a file in place of its path.
+/// sqlx accepts the contents of a file in place of its path. A bundle can start with comments.
 fn is_pem(value: &str) -> bool {
-    value.trim_start().starts_with("-----BEGIN")
+    value.contains("-----BEGIN")
 }
 
-#[derive(Clone)]
 pub(crate) struct Tls {
     pub(crate) mode: SslMode,
-    pub(crate) handshake: Handshake,
+    #[cfg(feature = "rustls")]
+    config: LiveConfig,
 }
 
 impl Tls {
+    #[cfg(not(feature = "rustls"))]
+    #[expect(clippy::unused_self, reason = "same signature as with the feature")]
+    pub(crate) fn handshake(&self) -> Handshake {
+        Handshake
+    }
+
+    #[cfg(feature = "rustls")]
+    pub(crate) fn handshake(&self) -> Handshake {
+        Handshake::new(ClientConfig::clone(&self.config.current()))
+    }
+
     #[cfg(not(feature = "rustls"))]
     pub(crate) fn new(params: SslParams, variables: Variables<'_>) -> Result<Self, String> {
         let has_files = params.cert.is_some() || params.key.is_some();
@@ -198,7 +213,7 @@ impl Tls {
                 selects, requires the `rustls` feature"
                 .to_owned());
         }
-        Ok(Self { mode: SslMode::Disable, handshake: Handshake })
+        Ok(Self { mode: SslMode::Disable })
     }
 
     /// Builds the TLS configuration from the connection string's `params`, combined with the application's
@@ -209,7 +224,7 @@ impl Tls {
         variables: Variables<'_>,
         options: Option<TlsOptions>,
     ) -> Result<Self, String> {
-        let mut config = if let Some(options) = options {
+        let config = if let Some(options) = options {
             // A minimum of TLS 1.2 or lower needs no warning, because rustls supports nothing older.
             let allows_tls12 = |version: &str| is_tls13(version) == Some(false);
             if variables(MIN_VERSION).is_some_and(|version| !allows_tls12(&version)) {
@@ -221,70 +236,92 @@ impl Tls {
             params.config()?
         };
 
-        // Required by `sslnegotiation=direct`.
-        config.alpn_protocols = vec![b"postgresql".to_vec()];
-        config.enable_sni = !params.omits_server_name;
-
         // tokio-postgres only decides whether to use TLS. Certificates are verified through `config`.
         let mode = match params.mode() {
             Mode::Disable => SslMode::Disable,
             Mode::Prefer => SslMode::Prefer,
             Mode::Require | Mode::VerifyCa | Mode::VerifyFull => SslMode::Require,
         };
-        Ok(Self { mode, handshake: Handshake::new(config) })
+        Ok(Self { mode, config })
     }
 }
 
 #[cfg(feature = "rustls")]
-type Identity = (Vec<u8>, Vec<u8>);
-
-#[cfg(feature = "rustls")]
 impl SslParams {
     /// Verifies by the rules of libpq.
-    fn config(&self) -> Result<ClientConfig, String> {
+    fn config(&self) -> Result<LiveConfig, String> {
         let mode = self.mode();
         if mode == Mode::Disable {
-            return verifier::client_config(None, None, false);
+            return LiveConfig::start(Pems::default(), |pems| {
+                verifier::client_config(None, pems, false)
+            });
         }
 
-        let trust = self.trust(mode)?;
+        let trust = self.trust(mode);
+        let roots = match self.roots() {
+            Some(roots) => Some(roots.read()?),
+            None if trust.is_some() => self.default_roots(),
+            None => None,
+        };
         let identity = match self.identity()? {
-            Some((chain, key)) => Some(verifier::certified_key(&chain, &key)?),
+            Some(identity) => Some(read_identity(&identity)?),
             None => self.inherited_key(),
         };
-        verifier::client_config(trust, identity, self.requires_tls13 == Some(true))
+
+        let requires_tls13 = self.requires_tls13 == Some(true);
+        let adapt = self.adapter();
+        LiveConfig::start(Pems { roots: Vec::from_iter(roots), identity }, move |pems| {
+            let mut config = verifier::client_config(trust.as_ref(), pems, requires_tls13)?;
+            adapt(&mut config);
+            Ok(config)
+        })
+    }
+
+    fn adapter(&self) -> impl Fn(&mut ClientConfig) + use<> {
+        let omits_server_name = self.omits_server_name;
+        move |config| {
+            // Required by `sslnegotiation=direct`.
+            config.alpn_protocols = vec![b"postgresql".to_vec()];
+            config.enable_sni = !omits_server_name;
+        }
     }
 
     /// Returns how the server's certificate is verified, or `None` if any certificate is accepted.
-    fn trust(&self, mode: Mode) -> Result<Option<Trust>, String> {
-        let (roots, source) = match self.roots()? {
-            Some(roots) => (Some(roots), self.root_source),
-            None if mode < Mode::VerifyCa => return Ok(None),
-            None => (self.default_roots(), RootSource::Default),
+    fn trust(&self, mode: Mode) -> Option<Trust> {
+        let (system, source) = match self.roots() {
+            Some(_) => (RootCertStore::empty(), self.root_source),
+            None if mode < Mode::VerifyCa => return None,
+            None => (system_roots(), RootSource::Default),
         };
 
         // `require` promises no verification, so an unchecked revocation list does not fail it.
         let has_crl = self.has_crl && mode >= Mode::VerifyCa;
-        Ok(Some(Trust { roots, checks_name: mode == Mode::VerifyFull, source, has_crl }))
+        Some(Trust { system, checks_name: mode == Mode::VerifyFull, source, has_crl })
     }
 
-    /// Reads `~/.postgresql/root.crt`, unless other roots are selected.
-    fn default_roots(&self) -> Option<Vec<u8>> {
+    /// Reads `~/.postgresql/root.crt`, unless it is invalid or other roots are selected.
+    fn default_roots(&self) -> Option<Pem> {
         if self.root_cert.is_some() {
             return None;
         }
-        read("~/.postgresql/root.crt", self.default_root_cert.as_ref()?).ok()
+        let roots =
+            source("~/.postgresql/root.crt", self.default_root_cert.as_ref()?).read().ok()?;
+        certificates(&roots.text, "CA bundle").is_ok().then_some(roots)
     }
 
     /// The variables may be meant for another program, and the server may not need a certificate.
-    fn inherited_key(&self) -> Option<CertifiedKey> {
+    fn inherited_key(&self) -> Option<[Pem; 2]> {
         let (cert, key) = self.inherited_identity.as_ref()?;
-        let load = || verifier::certified_key(&read("PGSSLCERT", cert)?, &read("PGSSLKEY", key)?);
-        load().inspect_err(|reason| tracing::warn!(%reason, "PGSSLCERT is ignored")).ok()
+        let identity = read_identity(&[source("PGSSLCERT", cert), source("PGSSLKEY", key)]);
+        let checked = identity.and_then(|[chain, key]| {
+            verifier::certified_key(&chain.text, &key.text)?;
+            Ok([chain, key])
+        });
+        checked.inspect_err(|reason| tracing::warn!(%reason, "PGSSLCERT is ignored")).ok()
     }
 
     /// Verifies as on the other backends, and requires TLS.
-    fn config_with(&mut self, mut options: TlsOptions) -> Result<ClientConfig, String> {
+    fn config_with(&mut self, mut options: TlsOptions) -> Result<LiveConfig, String> {
         if self.mode() == Mode::Disable {
             return Err("TLS options are set, but the URL has sslmode=disable".to_owned());
         }
@@ -292,38 +329,34 @@ impl SslParams {
             return Err("TLS options cannot be combined with a minimum of TLSv1.3".to_owned());
         }
 
-        if let Some(roots) = self.roots()? {
-            options = options.ca_pem(roots);
-        }
-        if let Some((chain, key)) = self.identity()? {
-            options = options.client_certificate_pem(chain, key);
-        }
+        options.ca_bundles.extend(self.roots());
+        options.identity = self.identity()?.or(options.identity);
         if self.mode() == Mode::VerifyCa {
             options = options.skip_host_name();
         }
         self.require_at_least(Mode::Require);
-        options.client_config()
+        options.start(self.adapter())
     }
 
-    fn roots(&self) -> Result<Option<Vec<u8>>, String> {
-        let path = self.root_cert.as_ref().filter(|path| *path != "system");
-        path.map(|path| read("sslrootcert (or sslcert without sslkey)", path)).transpose()
+    fn roots(&self) -> Option<Source> {
+        let path = self.root_cert.as_ref().filter(|path| *path != "system")?;
+        Some(source("sslrootcert (or sslcert without sslkey)", path))
     }
 
-    fn identity(&self) -> Result<Option<Identity>, String> {
+    fn identity(&self) -> Result<Option<[Source; 2]>, String> {
         match (&self.cert, &self.key) {
-            (Some(cert), Some(key)) => Ok(Some((read("sslcert", cert)?, read("sslkey", key)?))),
+            (Some(cert), Some(key)) => Ok(Some([source("sslcert", cert), source("sslkey", key)])),
             (None, None) => Ok(None),
             _ => Err("sslcert and sslkey must be set together".to_owned()),
         }
     }
 }
 
-/// The path is omitted from errors, in case it is a key.
 #[cfg(feature = "rustls")]
-fn read(name: &str, path: &str) -> Result<Vec<u8>, String> {
-    if is_pem(path) {
-        return Ok(path.into());
+fn source(label: &'static str, value: &str) -> Source {
+    if is_pem(value) {
+        Source::Text(value.into())
+    } else {
+        Source::File { label, path: value.into() }
     }
-    std::fs::read(path).map_err(|error| format!("cannot read the file in {name}: {error}"))
 }

@@ -23,15 +23,16 @@ use super::{
     RootSource,
     certificate::{self, Chain},
 };
-use crate::types::tls::provider;
+use crate::types::tls::{certificates, files::Pems, provider};
 
 const UNCHECKED_CRL: &str = "cannot check the certificate revocation list in PGSSLCRL, PGSSLCRLDIR or \
     ~/.postgresql/root.crl; to connect without that check, remove the list from this program's environment";
 
+/// How a server's certificate is verified against the user's bundle.
 pub(super) struct Trust {
-    /// A PEM bundle.
-    pub(super) roots: Option<Vec<u8>>,
-    /// Whether a certificate from `roots` must match the host name. One from the system's roots always must.
+    /// Empty unless the system's roots apply too.
+    pub(super) system: RootCertStore,
+    /// Whether a certificate from the bundle must match the host name. One from the system's roots always must.
     pub(super) checks_name: bool,
     pub(crate) source: RootSource,
     /// Whether libpq would check a revocation list. Only `sslrootcert` and the system's roots then apply, by the rules
@@ -41,11 +42,11 @@ pub(super) struct Trust {
 
 /// Without `trust`, any certificate is accepted.
 pub(super) fn client_config(
-    trust: Option<Trust>,
-    identity: Option<CertifiedKey>,
+    trust: Option<&Trust>,
+    pems: &Pems,
     requires_tls13: bool,
 ) -> Result<ClientConfig, String> {
-    let verifier = verifier(trust)?;
+    let verifier = verifier(trust, pems.roots.first().map(|bundle| &*bundle.text))?;
     let builder = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&if requires_tls13 {
             vec![&TLS13]
@@ -55,14 +56,18 @@ pub(super) fn client_config(
         .map_err(|error| error.to_string())?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
-    let Some(identity) = identity else { return Ok(builder.with_no_client_auth()) };
+    let Some([chain, key]) = &pems.identity else { return Ok(builder.with_no_client_auth()) };
+    let identity = certified_key(&chain.text, &key.text)?;
     Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))))
 }
 
-pub(super) fn verifier(trust: Option<Trust>) -> Result<impl ServerCertVerifier, String> {
+pub(super) fn verifier(
+    trust: Option<&Trust>,
+    bundle: Option<&[u8]>,
+) -> Result<impl ServerCertVerifier + use<>, String> {
     Ok(Verifier {
         algorithms: provider().signature_verification_algorithms,
-        roots: trust.map(Roots::load).transpose()?,
+        roots: trust.map(|trust| Roots::load(trust, bundle)).transpose()?,
     })
 }
 
@@ -83,12 +88,6 @@ pub(super) fn certified_key(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, St
     Ok(CertifiedKey::new(chain, key))
 }
 
-fn certificates(pem: &[u8], name: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let all: Option<Vec<_>> = CertificateDer::pem_slice_iter(pem).map(Result::ok).collect();
-    all.filter(|all| !all.is_empty())
-        .ok_or_else(|| format!("the {name} does not contain certificates in PEM format"))
-}
-
 #[derive(Debug)]
 struct Roots {
     system: RootCertStore,
@@ -101,27 +100,22 @@ struct Roots {
 }
 
 impl Roots {
-    fn load(Trust { roots, checks_name, source, has_crl }: Trust) -> Result<Self, String> {
-        let has_system = source == RootSource::Default;
+    fn load(trust: &Trust, bundle: Option<&[u8]>) -> Result<Self, String> {
+        let Trust { ref system, checks_name, source, has_crl } = *trust;
         let is_inherited = source != RootSource::Parameter;
-        let bundle = match roots.map(|pem| certificates(&pem, "CA bundle")) {
-            Some(Ok(bundle)) => bundle,
-            Some(Err(reason)) if !has_system => return Err(reason),
-            Some(Err(_)) | None => Vec::new(),
+        let bundle = match bundle {
+            Some(pem) => certificates(pem, "CA bundle")?,
+            None => Vec::new(),
         };
 
         let mut private = RootCertStore::empty();
         let anchors = bundle.iter().filter(|it| !is_inherited || certificate::is_self_signed(it));
         private.add_parsable_certificates(anchors.cloned());
-        let mut system = RootCertStore::empty();
-        if has_system {
-            system.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        }
 
         if system.is_empty() && private.is_empty() {
             return Err("no usable root certificates found; set sslrootcert to a CA bundle".into());
         }
-        Ok(Self { system, private, bundle, checks_name, is_inherited, has_crl })
+        Ok(Self { system: system.clone(), private, bundle, checks_name, is_inherited, has_crl })
     }
 }
 

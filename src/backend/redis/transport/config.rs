@@ -45,6 +45,9 @@ pub(crate) struct ConnectOptions {
     pub(crate) credentials: Option<CredentialsCallback>,
     #[cfg(feature = "rustls")]
     pub(crate) tls: Option<crate::types::tls::TlsOptions>,
+    /// Loaded from `tls` by the client's first node, and shared with the others.
+    #[cfg(feature = "rustls")]
+    pub(crate) live_tls: std::sync::OnceLock<Result<crate::types::tls::files::LiveConfig, String>>,
     pub(crate) is_serverless: bool,
     pub(crate) resolver: Arc<Resolver>,
 }
@@ -52,7 +55,7 @@ pub(crate) struct ConnectOptions {
 /// A standalone server, or the seed addresses of a Sentinel or Cluster deployment.
 pub(crate) struct Endpoint {
     pub(crate) config: Config,
-    /// Whether the URL's scheme requires TLS. The connector adds it to `config`.
+    /// Whether the URL's scheme requires TLS.
     pub(super) requires_tls: bool,
     pub(super) sentinel_credentials: Option<Credentials>,
     /// The URL's `shards` parameter.

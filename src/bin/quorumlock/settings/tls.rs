@@ -7,14 +7,24 @@ use crate::{exit::End, output::failure::Failure, settings::config::Tls};
 impl Tls {
     #[cfg(feature = "rustls")]
     pub(crate) fn apply(&self, builder: LockerBuilder) -> Result<LockerBuilder, Failure> {
+        // The client rereads regular files. A pipe can only be read once, so it gets the contents.
         let read = |path| super::config::read_text(path).map(String::into_bytes);
         let mut options = quorumlock::TlsOptions::new();
         if let Some(path) = &self.ca_file {
-            options = options.ca_pem(read(path)?);
+            let bundle = read(path)?;
+            options = if path.is_file() { options.ca_file(path) } else { options.ca_pem(bundle) };
         }
 
         options = match (&self.cert_file, &self.key_file) {
-            (Some(chain), Some(key)) => options.client_certificate_pem(read(chain)?, read(key)?),
+            (Some(chain_file), Some(key_file)) => {
+                let chain = read(chain_file)?;
+                let key = read(key_file)?;
+                if chain_file.is_file() && key_file.is_file() {
+                    options.client_certificate_files(chain_file, key_file)
+                } else {
+                    options.client_certificate_pem(chain, key)
+                }
+            }
             (None, None) => options,
             _ => {
                 return Err(Failure::new(

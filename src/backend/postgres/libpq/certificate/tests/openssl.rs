@@ -89,11 +89,11 @@ impl Certificates {
             algorithms: crate::types::tls::provider().signature_verification_algorithms.all,
         };
         chain.verify(leaf, None).is_ok() || {
-            let roots = Some(pem(bundle).into());
+            let system = rustls::RootCertStore::empty();
             let trust =
-                Trust { roots, checks_name: false, source: RootSource::Variable, has_crl: false };
+                Trust { system, checks_name: false, source: RootSource::Variable, has_crl: false };
             let name = "a.db.test".try_into().unwrap();
-            verifier(Some(trust))
+            verifier(Some(&trust), Some(pem(bundle).as_bytes()))
                 .is_ok_and(|it| it.verify_server_cert(leaf, sent, &name, &[], now).is_ok())
         }
     }

@@ -42,6 +42,8 @@ pub struct Diagnosis {
     pub warnings: Vec<String>,
     /// How long the sentinels wait before they consider the master down.
     pub(crate) down_after: Option<Duration>,
+    /// How long the nodes of a Cluster wait for that.
+    pub(crate) cluster_node_timeout: Option<Duration>,
 }
 
 impl Diagnosis {

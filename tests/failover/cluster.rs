@@ -161,3 +161,16 @@ async fn a_single_shard_with_two_reachable_masters_never_has_two_holders() {
     .await;
     assert!(is_master(old) && is_master(new), "the bus was not partitioned");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn diagnosis_warns_of_a_slow_failover() {
+    let node = Cluster::node(&[]);
+    let cluster = Cluster::form(vec![node], 1);
+    let locker = quorumlock::Locker::builder().urls(&cluster.url_of(0)).connect_lazy().unwrap();
+    for (timeout, warns) in [("15000", true), ("2000", false)] {
+        cluster.servers()[0].ok(&["CONFIG", "SET", "cluster-node-timeout", timeout]);
+        let warnings = locker.diagnose().await.remove(0).warnings.concat();
+        assert_eq!(warnings.contains("cluster-node-timeout is"), warns, "{warnings}");
+    }
+}

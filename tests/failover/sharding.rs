@@ -198,3 +198,27 @@ async fn vote_from_before_a_layout_conflict_grants_no_lock() {
     let error = call.await.unwrap_err();
     assert!(matches!(error, AcquireError::Options(OptionsError::Layout(_))), "{error}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn shard_0_is_recovered_from_an_unsharded_client() {
+    let cluster = Cluster::manual(3);
+    let home = &cluster.servers()[0];
+    let first = connect(&cluster).await;
+    let token = first.acquire_fenced(&name_on(0, "r")).await.unwrap().token();
+    first.shutdown().await;
+
+    let unsharded = builder(&cluster.url()).connect_lazy().unwrap();
+    unsharded.try_acquire("r").await.unwrap_err();
+    home.ok(&["FLUSHALL"]);
+    wait_for("the takeover", || unsharded.is_ready());
+    sharded(&cluster, 3).connect().await.unwrap_err();
+
+    // The steps in the manual.
+    unsharded.shutdown().await;
+    tokio::time::sleep(PAST_TTL).await;
+    home.del(HOME_MARKER);
+    let recovered = builder(&format!("{}&shards=3", cluster.url())).connect().await.unwrap();
+    drop(hold_each_shard(&recovered).await);
+    assert!(recovered.acquire_fenced(&name_on(0, "r")).await.unwrap().token() > token);
+}

@@ -139,3 +139,13 @@ async fn extensions_and_renewals_do_not_starve_each_other() {
         () = check => {}
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn clients_of_a_serial_store_with_a_concurrency_of_one_survive_half_speed() {
+    let (store, first) = Limited::connect(Shape { commit: MS(20), declared: 1, ..SERIAL }).await;
+    let lockers = [("a", first), ("b", store.client().await), ("c", store.client().await)];
+    let taken = join_all(lockers.iter().map(|(name, locker)| take_all(locker, name, 8, MS(0))));
+    let guards: Vec<_> = taken.await.into_iter().flatten().collect();
+    assert!(guards.len() > 150, "{}", guards.len());
+    assert_survive_half_speed(&store, &guards, TTL).await;
+}

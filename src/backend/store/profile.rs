@@ -21,6 +21,9 @@ pub struct Profile {
     /// Releases and background releases each have the same limit. Together with renewals, which go
     /// first, these make at most four times as many calls at once. Renewals whose replies are overdue
     /// have a separate limit of the same size.
+    ///
+    /// Set this to 1 if several clients share a store that serves only a few calls at a time. With
+    /// more, clients that hold many locks can crowd out each other's renewals when it slows down.
     pub concurrency: usize,
     /// The most by which [`Stored::age`](super::Stored::age) understates the age of a record.
     /// Within this margin, client clocks decide when a period of

@@ -14,7 +14,8 @@ pub struct JobStatus {
     /// The most recently deployed schedule. Clients older than 0.1.3 do not store it.
     pub schedule: Option<String>,
     /// The time of a pending retry or else the next scheduled time, unless the job is paused. It is
-    /// in the past if no replica has handled it, because a run is in progress or no replica is running.
+    /// in the past if no replica has handled it, because a run is in progress or waiting for its
+    /// [jitter](crate::Schedule::jitter), or because no replica is running.
     pub next_run: Option<SystemTime>,
     /// Whether the job is [paused](crate::Locker::pause_job).
     pub is_paused: bool,

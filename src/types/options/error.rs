@@ -27,8 +27,8 @@ pub enum OptionsError {
     },
     /// The TTL exceeds [`max_ttl`](crate::LockerBuilder::max_ttl).
     #[error(
-        "TTL {ttl:?} exceeds max_ttl {max_ttl:?}; use a shorter TTL (held locks are renewed automatically, and \
-         `detach` keeps one without its process), or raise max_ttl in every program, at the cost that a Redis server then grants no locks for {ttl:?} after \
+        "TTL {ttl:?} exceeds max_ttl {max_ttl:?}; use a shorter TTL (held locks are renewed automatically), \
+         or raise max_ttl in every program and config file, at the cost that a Redis server then grants no locks for {ttl:?} after \
          every restart or failover"
     )]
     TtlTooLong {
@@ -40,7 +40,7 @@ pub enum OptionsError {
     /// The TTL exceeds the limit that is stored in the PostgreSQL database.
     #[error(
         "TTL {ttl:?} exceeds the database's limit of {max_ttl:?}; use a shorter TTL (held locks are renewed \
-         automatically, and `detach` keeps one without its process), or raise max_ttl_ms in quorumlock.settings, \
+         automatically), or raise max_ttl_ms in quorumlock.settings, \
          which lengthens the quarantine after a crash"
     )]
     TtlExceedsDatabaseLimit {

@@ -76,3 +76,72 @@ fn prefix_and_holder_select_locks() {
     }
     assert!(fleet[0].exists("quorumlock:lock:a:2"));
 }
+
+#[test]
+fn thousand_locks_take_few_connections_and_show_progress() {
+    for (subcommand, progress) in [("free", "released"), ("revoke", "processed 200 of 1000")] {
+        let fleet = Fleet::start(1);
+        let plant =
+            "for i = 1, 1000 do redis.call('SET', 'quorumlock:lock:' .. i, ARGV[1], 'EX', 600) end";
+        fleet[0].command(&["EVAL", plant, "0", &value_of("pod-7")]);
+        let before = fleet[0].total_connections();
+
+        let folder = tempfile::tempdir().unwrap();
+        let log = fs::File::create(folder.path().join("log")).unwrap();
+        let mut command = quorumlock(&fleet, &[subcommand, "--yes", "--holder", "pod-7"]);
+        let quorumlock = command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
+        let held = Held { quorumlock, folder, pids: Vec::new() };
+
+        let log = || fs::read_to_string(held.folder.path().join("log")).unwrap();
+        eventually("all locks", LIMIT, || {
+            log().contains("jobs pause") || log().lines().count() == 1_000
+        });
+        assert!(log().contains(progress), "{}", log());
+        let connections = fleet[0].total_connections() - before;
+        assert!(connections < 25, "{subcommand}: {connections}");
+    }
+}
+
+#[test]
+fn name_of_partitions_gets_a_hint() {
+    let fleet = Fleet::start(1);
+    plant(&fleet, "orders#member-7", "pod-1");
+    for (name, is_hinted) in [("orders", true), ("other", false)] {
+        for subcommand in ["who", "revoke", "free"] {
+            let output = run(&fleet, &[subcommand, name]);
+            assert_eq!(output.status.code(), Some(1));
+            assert_eq!(
+                text(&output.stderr).contains("--prefix 'orders#'"),
+                is_hinted,
+                "{output:?}"
+            );
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn standby_succeeds_a_revoked_leader() {
+    let fleet = Fleet::start(1);
+    let folder = tempfile::tempdir().unwrap();
+    let log = || fs::read_to_string(folder.path().join("log")).unwrap_or_default();
+    let _replicas = ["a", "b"].map(|name| {
+        let script = format!("printf {name} >>log; exec sleep 600");
+        let mut command = quorumlock(&fleet, &["lead", "--ttl=3s", "job", "sh", "-c", &script]);
+        let quorumlock = command.current_dir(&folder).spawn().unwrap();
+        Held { quorumlock, folder: tempfile::tempdir().unwrap(), pids: Vec::new() }
+    });
+
+    for terms in 1..=5 {
+        eventually("a leader", LIMIT, || log().len() >= terms);
+        run(&fleet, &["revoke", "--yes", "job"]);
+    }
+    assert!(!log().contains("aa") && !log().contains("bb"), "{}", log());
+}
+
+#[test]
+fn advice_on_a_long_ttl_works_in_the_cli() {
+    let output = run(&Fleet::start(1), &["run", "--ttl", "5m", "job", "true"]);
+    let advice = text(&output.stderr);
+    assert!(advice.contains("config file") && !advice.contains("detach"), "{advice}");
+}

@@ -1,4 +1,4 @@
-//! Decides whether held locks can outlast a Sentinel failover.
+//! Decides whether held locks can outlast a Sentinel or Cluster failover.
 
 use std::time::Duration;
 
@@ -42,6 +42,22 @@ pub(super) fn warning(down_after: Duration, ttl: Duration) -> Option<String> {
     ))
 }
 
+/// Returns a diagnostic warning if a Cluster with this `cluster-node-timeout` fails over too late for `ttl`.
+pub(super) fn cluster_warning(node_timeout: Duration, ttl: Duration) -> Option<String> {
+    // A node can go half the timeout without a ping. The library tolerates an outage of half the TTL.
+    let outage = node_timeout.saturating_add(node_timeout.div_f64(2.0)).saturating_add(PROMOTION);
+    let needed_ttl = outage.saturating_mul(2);
+    if ttl >= needed_ttl {
+        return None;
+    }
+    Some(format!(
+        "cluster-node-timeout is {}, so a crash of a master can end locks whose TTL is below {} s: \
+         set it to 2000 on every node, and use a TTL of at least 10 s",
+        node_timeout.as_millis(),
+        needed_ttl.as_secs_f64().ceil()
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -53,6 +69,9 @@ mod tests {
         assert!(text.contains("milliseconds 1000`") && text.contains("--ttl 21s"), "{text}");
         assert_eq!(warning(seconds(1), seconds(10)), None);
         assert_eq!(warning(seconds(5), seconds(21)), None);
+
+        assert!(cluster_warning(seconds(15), seconds(10)).unwrap().contains("set it to 2000"));
+        assert_eq!(cluster_warning(seconds(2), seconds(10)), None);
     }
 
     #[test]

@@ -557,6 +557,11 @@ impl Administration for RedisBackend {
             if let Some(down_after) = diagnosis.down_after {
                 diagnosis.warnings.extend(failover_time::warning(down_after, self.default_ttl));
             }
+            if let Some(timeout) = diagnosis.cluster_node_timeout {
+                diagnosis
+                    .warnings
+                    .extend(failover_time::cluster_warning(timeout, self.default_ttl));
+            }
             diagnosis
         })))
     }

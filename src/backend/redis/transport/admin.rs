@@ -1,10 +1,10 @@
-//! Administrative operations on a real server. Each uses its own connection, so a long scan cannot
+//! Administrative operations on a real server. They have their own connections, so a long scan cannot
 //! delay a renewal.
 //!
 //! The *marker* is the key that records a server's admission to voting. The *mirror* is a hash from
 //! which a server restores evicted keys.
 
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 
 use fred::types::Value;
 use futures::{
@@ -17,6 +17,7 @@ use super::{
     RedisNode,
     commands::Commands,
     connection::RedisLink,
+    recent::Shared,
     reply::{CLOSED_IN_HANDSHAKE, timed_out},
 };
 use crate::{
@@ -79,6 +80,13 @@ impl RedisNode {
         Ok((commands, link))
     }
 
+    async fn open_shared<'a>(&self, connection: &'a Shared) -> Result<&'a Commands, NodeFailure> {
+        match connection.get_or_init(|| self.key_connection()).await {
+            Ok((commands, _link)) => Ok(commands),
+            Err(failure) => Err(failure.clone()),
+        }
+    }
+
     /// Diagnoses the server over a new connection. The caller fills in the address.
     async fn check(&self, keys: &FleetKeys) -> Result<Diagnosis, NodeFailure> {
         let (commands, link) = self.admin_connection().await?;
@@ -113,6 +121,9 @@ impl RedisNode {
         if let Some(why) = commands.write_refusal(&server, &info, keys).await? {
             found.problems.push(format!("{}: {why}", NodeFailure::UNWRITABLE));
         }
+        if self.connector.servers().is_clustered() {
+            found.cluster_node_timeout = commands.cluster_node_timeout().await;
+        }
         // Checked last, because a proxy may close the connection at an unknown command.
         if self.discovery.is_none() && commands.has_sentinels().await {
             found.warnings.push(BYPASSES_SENTINELS.to_owned());
@@ -127,6 +138,13 @@ impl Commands {
         let reply = self.send("PUBSUB", &["NUMSUB", "__sentinel__:hello"]).await;
         let counts = reply.ok().and_then(|reply| reply.convert::<(String, u64)>().ok());
         counts.is_some_and(|(_channel, subscribers)| subscribers > 0)
+    }
+
+    /// Reads `cluster-node-timeout`. Hosted services and the documented ACL refuse that.
+    async fn cluster_node_timeout(&self) -> Option<Duration> {
+        let reply = self.send("CONFIG", &["GET", "cluster-node-timeout"]).await.ok()?;
+        let settings = reply.convert::<HashMap<String, u64>>().ok()?;
+        settings.into_values().next().map(Duration::from_millis)
     }
 
     /// Returns the reply of `permissions.lua`, or the permission that the user lacks to run it.
@@ -174,6 +192,7 @@ impl Admin for RedisNode {
     }
 
     fn disconnect(&self) {
+        self.recent.close();
         if let Some(discovery) = &self.discovery {
             discovery.disconnect();
         }
@@ -231,7 +250,8 @@ impl Admin for RedisNode {
         queue: Option<&'a Key>,
     ) -> Pending<'a, bool, NodeFailure> {
         Box::pin(async move {
-            let (commands, _link) = self.key_connection().await?;
+            let connection = self.recent.get();
+            let commands = self.open_shared(&connection).await?;
             if self.mirroring.is_denied() {
                 let message = format!(
                     "NOPERM the mirror would restore the key; deleting it requires {MIRROR_PERMISSIONS}"
@@ -266,7 +286,8 @@ impl Admin for RedisNode {
         revoked: &'a str,
     ) -> Pending<'a, bool, NodeFailure> {
         Box::pin(async move {
-            let (commands, _link) = self.key_connection().await?;
+            let connection = self.recent.get();
+            let commands = self.open_shared(&connection).await?;
             if self.mirroring.is_denied() {
                 let message = format!(
                     "NOPERM the revoked lock could be evicted; protecting it requires {MIRROR_PERMISSIONS}"

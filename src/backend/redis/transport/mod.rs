@@ -32,6 +32,7 @@ mod route;
 mod setup;
 pub(crate) mod request;
 mod connection;
+mod recent;
 pub(crate) mod admin;
 pub(crate) mod endpoint;
 
@@ -55,6 +56,7 @@ use self::{
     connector::Connector,
     discovery::Discovery,
     forbidden::Forbidden,
+    recent::RecentConnection,
     reply::timed_out,
     route::Route,
     setup::cannot_serve,
@@ -85,6 +87,7 @@ pub struct RedisNode {
     discovery: Option<Arc<Discovery>>,
     forbidden: Arc<Forbidden>,
     mirroring: Arc<Mirroring>,
+    recent: RecentConnection,
     is_serverless: bool,
 }
 
@@ -169,6 +172,7 @@ impl RedisNode {
             discovery: Some(Arc::new(discovery)),
             forbidden: Arc::default(),
             mirroring: Arc::default(),
+            recent: RecentConnection::default(),
             is_serverless: self.is_serverless,
         });
         nodes.collect()
@@ -185,6 +189,7 @@ impl RedisNode {
             discovery: None,
             forbidden: Arc::default(),
             mirroring: Arc::default(),
+            recent: RecentConnection::default(),
             is_serverless: options.is_serverless,
         })
     }

@@ -21,6 +21,10 @@ impl Task {
         Self { handle: client.connect(), client: client.clone() }
     }
 
+    pub(super) fn is_finished(&self) -> bool {
+        self.handle.is_finished()
+    }
+
     pub(super) fn abort(&self) {
         self.handle.abort();
     }

@@ -44,8 +44,8 @@ use crate::{backend::headroom, runtime::lookup_timer::LookupTimer};
 /// How many batches the client's renewals may fill at once.
 const RENEWAL_BATCHES: usize = 4;
 const MAX_POOL_CONCURRENCY: usize = 3;
-const POOL_REMEDY: &str = "from_pool renews few locks at once, so use \
-    MySqlStore::with_settings_of(&pool) instead, hold fewer locks per client, or use a longer TTL";
+const POOL_REMEDY: &str = "from_pool renews few locks at once, so hold fewer locks per client, use a \
+    longer TTL, or use MySqlStore::with_settings_of(&pool) unless the pool's after_connect selects the database";
 
 /// Locks on MySQL or MariaDB. Requires the `mysql` feature.
 ///
@@ -139,6 +139,10 @@ impl MySqlStore {
     /// Each new connection uses the pool's current login, which `MySqlPool::set_connect_options` can
     /// rotate. If the pool's server, database or TLS settings change, new connections fail, because
     /// other clients may still hold locks in the old database.
+    ///
+    /// **The pool's `after_connect` hook does not run.** If it selects a database with `USE`, this
+    /// store and [`from_pool`](Self::from_pool) use different tables, and can hold the same lock at
+    /// once. Name the database in the pool's options instead.
     #[must_use]
     pub fn with_settings_of(pool: &MySqlPool) -> Self {
         let lookups = lookup_timer(&pool.connect_options());

@@ -22,9 +22,14 @@ use crate::{
 
 const PROMPT: Prompt = Prompt {
     verb: "revoke",
-    question: "A holder will lose its lock at its next renewal, which cancels its work.\nRevoke?",
+    question: "A holder will lose its lock at its next renewal. Its blocking code, and work that only holds \
+               a guard, can continue and overlap with the next holder.\nRevoke?",
 };
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The bounds of the pause between two reads, each of which opens a connection.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How many revocations each line of progress stands for.
+const PROGRESS_STEP: usize = 200;
 /// Added to the wait for a lock, to outlast a restart of the servers.
 const OUTAGE_ALLOWANCE: Duration = Duration::from_secs(15);
 
@@ -38,9 +43,13 @@ pub(crate) async fn revoke(fleet: &Fleet, selection: Selection) -> Result<End, F
 
     let mut pending = Vec::new();
     let mut failures = Vec::new();
+    let total = held.len();
     let calls = held.into_iter().map(|(name, holder)| Revocation::begin(&locker, name, holder));
-    let mut results = stream::iter(calls).buffered(CONCURRENCY);
-    while let Some(result) = results.next().await {
+    let mut results = stream::iter(calls).buffered(CONCURRENCY).zip(stream::iter(1..=total));
+    while let Some((result, count)) = results.next().await {
+        if count % PROGRESS_STEP == 0 {
+            note(&format!("processed {count} of {total} locks"));
+        }
         match result {
             Ok(revocation) => pending.push(revocation),
             Err(failure) => failures.push(failure),
@@ -49,6 +58,9 @@ pub(crate) async fn revoke(fleet: &Fleet, selection: Selection) -> Result<End, F
 
     if let Some(longest) = pending.iter().map(|revocation| revocation.expires).max() {
         note(&format!("waiting about {:.0} s for the expiry", longest.as_secs_f64().ceil()));
+        note(
+            "a scheduled job is retried after a revocation; to stop it, run `quorumlock jobs pause NAME`",
+        );
         // On etcd, the failed renewal restarts the TTL.
         let limit = longest.saturating_mul(3).saturating_add(OUTAGE_ALLOWANCE);
         failures.extend(wait_until_gone(&locker, pending, limit).await);
@@ -138,10 +150,11 @@ async fn wait_until_gone(
                 }
             }
         }
-        if pending.is_empty() {
+        let Some(last) = pending.iter().map(|revocation| revocation.expires).max() else {
             return failures;
-        }
-        sleep(POLL_INTERVAL).await;
+        };
+        let left = last.saturating_sub(started.elapsed());
+        sleep(left.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
     }
 
     let cause = read_failure.as_deref().unwrap_or("it has not expired; stop the holder's process");

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal, Write};
 
 use quorumlock::{Holder, Locker, NodeOutcome, NodeReports};
 
-use super::who::{failure, holders, warn_of_reclaims};
+use super::who::{failure, hint_at_partitions, holders, warn_of_reclaims};
 use crate::{
     args::Selection,
     exit::End,
@@ -57,6 +57,7 @@ async fn by_name(locker: &Locker, name: &str) -> Result<Vec<(String, Holder)>, F
         }
         None => {
             note(&format!("{shown} is not held"));
+            hint_at_partitions(locker, name).await;
             warn_of_reclaims(locker);
         }
     }

@@ -13,9 +13,10 @@ use crate::{
     settings::servers::Fleet,
 };
 
-/// The library's limits on permits, readers and the length of a name.
+/// The library's limits on permits, readers, the replicas that share partitions, and the length of a name.
 const MAX_PERMITS: usize = 512;
 const MAX_READERS: usize = 64;
+const MAX_MEMBERS: usize = 64;
 const MAX_NAME_LEN: usize = 1024;
 
 /// Prints the holders of the matching locks. Like `grep`, exits with 1 if there is no match.
@@ -38,6 +39,9 @@ pub(crate) async fn who(fleet: &Fleet, who: Who) -> Result<End, Failure> {
     }
 
     if is_empty {
+        if let Some(name) = &who.name {
+            hint_at_partitions(&locker, name).await;
+        }
         warn_of_reclaims(&locker);
     }
     Ok(End::Exited(u8::from(is_empty)))
@@ -51,6 +55,15 @@ fn row(name: &str, holder: &Holder, as_json: bool) -> Value {
         "waiters": holder.waiters(),
         "age_ms": holder.requested_ago().map(|age| lifetime(age, as_json)),
     })
+}
+
+/// The locks of partitions have too many names to enumerate, but each of their replicas holds a member lock.
+pub(super) async fn hint_at_partitions(locker: &Locker, name: &str) {
+    let members = (1..=MAX_MEMBERS).map(|slot| format!("{name}#member-{slot}"));
+    if locker.holders_of(members).await.is_ok_and(|held| !held.is_empty()) {
+        let quoted = name.replace('\'', r"'\''");
+        note(&format!("{name} has partitions; to select their locks, pass --prefix '{quoted}#'"));
+    }
 }
 
 /// A quarantined node may have lost the key of a holder that is still running.

@@ -84,8 +84,8 @@ pub(crate) enum JobsAction {
     /// requires the +scan ACL permission unless NAME is given.
     ///
     /// The outcome is running, succeeded, failed, interrupted, or unknown for a client older than
-    /// 0.1.3. A next run in the past means that a run is in progress or that no machine schedules
-    /// the job.
+    /// 0.1.3. A next run in the past means that a run is in progress, that the job is waiting for
+    /// its jitter, or that no machine schedules the job.
     ///
     /// JSON fields for each job: job, schedule, next_run, paused, run_requested, last_start,
     /// duration_ms, outcome, host and last_error. Times are RFC 3339, and unknown values are null.

@@ -60,11 +60,13 @@ pub(crate) enum Action {
     /// if the clients lack the +scan ACL permission, and null unless there are several Redis nodes.
     Status(Format),
     Who(Who),
-    /// Stop the holder of a lock, without an overlap with the next holder
+    /// Take a lock from its holder, and keep it blocked until it would have expired
     ///
     /// Lists the selected locks once, prompts for confirmation, and acts only on those acquisitions.
     /// Each holder's next renewal fails, and its lock stays blocked until it would have expired. The
-    /// command waits for that, which takes about one TTL.
+    /// command waits for that, which takes about one TTL. The commands of run, lead and cron are
+    /// terminated in time. In other programs, blocking code and work that only holds a guard continue.
+    /// A scheduled job is retried, unless you pause it with "quorumlock jobs pause".
     ///
     /// Exits with status 1 if no selected lock is held, 64 for a detached lock, which only
     /// "quorumlock free" releases, and 69 if a holder may have kept its lock. On Redis, omitting the

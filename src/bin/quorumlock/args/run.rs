@@ -175,7 +175,7 @@ pub(crate) struct Cron {
     /// Print the next NUMBER run times in the schedule's time zone, and exit
     ///
     /// This needs no server, config file, name or command. Like every option, it must come before
-    /// the command.
+    /// the command. The times do not include --jitter.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) next: Option<u16>,
     #[command(flatten)]

@@ -22,6 +22,9 @@ pub(crate) fn print(cron: &Cron, count: u16) -> Result<End, Failure> {
     if let Some(warning) = schedule.warning() {
         note(warning);
     }
+    if !cron.jitter.is_zero() {
+        note("each run starts up to --jitter after these times");
+    }
 
     let text = schedule.to_string();
     // An interval has no time zone of its own.

@@ -16,7 +16,6 @@
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "the example prints its log")]
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     env,
     error::Error,
     io,
@@ -34,13 +33,14 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{get, post},
 };
+use futures::{FutureExt, TryFutureExt};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use quorumlock::{
-    FencingToken, LockOptions, Locker, RunError, Schedule,
+    FencingToken, LeadError, LockOptions, Locker, RunError, Schedule,
     fenced::sqlx::{CheckError, MIGRATION, check},
 };
 use sqlx::{PgConnection, PgPool, postgres::PgConnectOptions};
-use tokio::{net::TcpListener, signal, task::JoinError, time::sleep};
+use tokio::{net::TcpListener, signal, sync::Mutex, task::JoinError, time::sleep};
 use tokio_util::task::TaskTracker;
 
 /// How long a crashed or paused replica keeps its locks.
@@ -73,7 +73,12 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let setting = |name: &str| env::var(name).map_err(|error| format!("{name}: {error}"));
     let metrics = PrometheusBuilder::new().install_recorder()?;
     // The service starts even if the lock servers are down. `/ready` fails until they are up.
-    let locker = Locker::builder().urls(&setting("LOCK_URL")?).ttl(TTL).connect_lazy()?;
+    let locker = Locker::builder()
+        .urls(&setting("LOCK_URL")?)
+        .ttl(TTL)
+        // Redis servers that are all empty may have lost held locks, so wait for those to expire.
+        .existing_fleet()
+        .connect_lazy()?;
     let pool = open_database(&setting("DATABASE_URL")?).await?;
     let tasks = TaskTracker::new();
 
@@ -91,24 +96,22 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let listener = TcpListener::bind(setting("LISTEN")?).await?;
     println!("listening on {}", listener.local_addr()?);
 
-    let server = axum::serve(listener, router).with_graceful_shutdown(shutdown_signal()?);
-    let leader = locker.lead_with("outbox", async |term| relay_outbox(&pool, term.token()).await);
-    let audits = locker
-        .schedule("audit", Schedule::every(AUDIT_PERIOD), async |_, at| audit(&pool, at).await);
-    // After a signal, the server finishes its open requests. The other two futures are then
-    // dropped, which hands their work over to another replica.
-    let result: Result<(), Box<dyn Error>> = tokio::select! {
-        stopped = server => stopped.map_err(Into::into),
-        Err(error) = leader => Err(error.into()),
-        Err(error) = audits => Err(error.into()),
-    };
+    // After a signal, each part finishes its current work and starts no more.
+    let stop = shutdown_signal()?.shared();
+    let server = axum::serve(listener, router).with_graceful_shutdown(stop.clone());
+    let leader = relay_outbox(&locker, &pool, stop.clone());
+    let schedule = Schedule::every(AUDIT_PERIOD);
+    let audits =
+        locker.schedule_until("audit", schedule, stop, async |_, at| audit(&pool, at).await);
+    let result =
+        tokio::try_join!(server.into_future().err_into(), leader.err_into(), audits.err_into());
 
     // `shutdown` releases every lock, so wait for the remaining critical sections first.
     tasks.close();
     tasks.wait().await;
     locker.shutdown().await;
     pool.close().await;
-    result
+    result.map(drop)
 }
 
 async fn open_database(url: &str) -> sqlx::Result<PgPool> {
@@ -234,14 +237,25 @@ async fn adjust(connection: &mut PgConnection, account: i64, change: i64) -> Res
     Ok(())
 }
 
-/// The leader task. If leadership is lost, `lead_with` cancels it and campaigns again.
-async fn relay_outbox(pool: &PgPool, token: FencingToken) -> Infallible {
-    println!("became the leader with token {token}");
-    loop {
-        if let Err(error) = send_receipts(pool, token).await {
-            eprintln!("cannot send receipts: {error:?}");
+/// Sends receipts while this replica leads. If leadership is lost, `lead_with` cancels the closure
+/// and campaigns again.
+async fn relay_outbox(locker: &Locker, pool: &PgPool, stop: impl Future) -> Result<(), LeadError> {
+    let step = Mutex::new(());
+    let leader = locker.lead_with("outbox", async |term| {
+        println!("became the leader with token {}", term.token());
+        loop {
+            let in_step = step.lock().await;
+            if let Err(error) = send_receipts(pool, term.token()).await {
+                eprintln!("cannot send receipts: {error:?}");
+            }
+            drop(in_step);
+            sleep(OUTBOX_POLL).await;
         }
-        sleep(OUTBOX_POLL).await;
+    });
+    tokio::select! {
+        result = leader => result,
+        // The leader finishes its step first, and a follower leaves at once.
+        _ = stop.then(|_| step.lock()) => Ok(()),
     }
 }
 

@@ -205,7 +205,11 @@ pub use crate::{
             once::{Once, OnceError},
             schedule::Schedule,
         },
-        leader::{campaign::Election, election::LeadError, partitions::term::PartitionGuard},
+        leader::{
+            campaign::Election,
+            election::LeadError,
+            partitions::{Partitions, term::PartitionGuard},
+        },
         locker::{Locker, run::RunError},
         shared::{
             multi::AllGuard,

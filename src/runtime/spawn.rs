@@ -70,11 +70,17 @@ impl Spawner {
             }
             Placement::Runtime(runtime) => (runtime.clone(), None),
         };
+        Ok(Self { thread, dispatch: current_dispatch(), ..Self::new(runtime) })
+    }
 
-        // Carrying over the absence of a subscriber would hide a global one that is installed later.
-        let current = Dispatch::default();
-        let dispatch = if current.is::<NoSubscriber>() { None } else { Some(current) };
-        Ok(Self { thread, dispatch, ..Self::new(runtime) })
+    /// Spawns tasks of the same process on the caller's runtime.
+    pub(crate) fn for_caller(&self) -> Self {
+        Self {
+            runtime: Handle::current(),
+            thread: None,
+            dispatch: current_dispatch(),
+            ..self.clone()
+        }
     }
 
     /// Spawns tasks that are paused while `gate` is closed.
@@ -108,6 +114,13 @@ impl Spawner {
             drop(thread);
         })
     }
+}
+
+/// Returns the subscriber for work on another thread. Carrying over its absence would hide a global
+/// one that is installed later.
+pub(crate) fn current_dispatch() -> Option<Dispatch> {
+    let current = Dispatch::default();
+    if current.is::<NoSubscriber>() { None } else { Some(current) }
 }
 
 /// Reschedules the current task behind all runnable tasks. Unlike tokio's `yield_now`, it does not wait for an I/O poll.

@@ -1,19 +1,33 @@
 //! Client tasks that must finish even if their caller is cancelled.
 
-use std::{future::poll_fn, pin::pin, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    future::{pending, poll_fn},
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
 
-use futures::FutureExt;
-use tokio::{sync::oneshot, time::timeout};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use futures::{FutureExt, future::BoxFuture};
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
+};
+use tokio_util::{
+    sync::CancellationToken,
+    task::{AbortOnDropHandle, TaskTracker},
+};
+use tracing::Instrument;
 
 use crate::{
-    backend::interface::Backend,
+    backend::interface::{Backend, Pending},
     runtime::{Mutex, MutexGuard, Spawner, is_in_runtime},
     types::{AcquireError, Drained},
 };
 
 /// How long a shutdown waits for the tasks before it releases their locks.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+const WAKE_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(in crate::client) struct Background {
     /// Dropped on shutdown, because it keeps the I/O thread running.
@@ -54,6 +68,32 @@ impl Background {
             spawner.spawn(task.map(|output| drop(sender.send(output))));
         }
         receiver
+    }
+
+    /// Starts a task on the client's runtime, which is aborted when the returned future is dropped.
+    /// Also returns a spawner for the caller's runtime, whose timers the task keeps running.
+    pub(in crate::client) fn spawn_beside_caller(
+        &self,
+        task: BoxFuture<'static, Result<(), AcquireError>>,
+    ) -> Result<(Spawner, Pending<'_, ()>), AcquireError> {
+        let spawner = self.spawner().clone().ok_or(AcquireError::ShutDown)?;
+        let caller = spawner.for_caller();
+        let woken = spawner.has_dedicated_thread().then(|| caller.clone());
+
+        let (sender, receiver) = oneshot::channel();
+        let task = async move {
+            tokio::select! {
+                biased;
+                result = task => drop(sender.send(result)),
+                never = keep_awake(woken) => match never {},
+            }
+        };
+        let handle = AbortOnDropHandle::new(spawner.spawn(task.in_current_span()));
+        let result = async move {
+            let _abort_on_drop = handle;
+            receiver.await.unwrap_or_else(|_| Err(self.stop_reason()))
+        };
+        Ok((caller, Box::pin(result)))
     }
 
     /// Why a task was dropped before it finished.
@@ -122,5 +162,15 @@ impl Background {
             }
         }
         shut_down.await
+    }
+}
+
+/// One worker of a tokio runtime drives its timers and I/O. If a task blocks that worker, the idle
+/// ones take over only once a new task wakes them.
+async fn keep_awake(runtime: Option<Spawner>) -> Infallible {
+    let Some(runtime) = runtime else { return pending().await };
+    loop {
+        sleep(WAKE_INTERVAL).await;
+        runtime.spawn(async {});
     }
 }

@@ -56,7 +56,7 @@ pub(crate) const JOB_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// | Change the TTL or timeout of one call | [`with_options`](Self::with_options) |
 /// | Continue a [detached](crate::LockGuard::detach) lock in another process | [`resume`](Self::resume) |
 /// | Elect a leader | [`lead_with`](Self::lead_with) |
-/// | Share partitions evenly between replicas | [`lead_partitions`](Self::lead_partitions) |
+/// | Share partitions evenly between replicas | [`lead_partitions_until`](Self::lead_partitions_until) |
 /// | Check whether this replica is the leader | [`campaign`](Self::campaign) |
 /// | Follow the current leader or holder | [`watch_holder`](Self::watch_holder) |
 /// | Run a periodic or cron job on one replica | [`schedule`](Self::schedule), [`schedule_until`](Self::schedule_until) |

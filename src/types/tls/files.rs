@@ -21,9 +21,9 @@ use std::{
 };
 
 use fred::rustls::ClientConfig;
-use tracing::{Dispatch, dispatcher, subscriber::NoSubscriber};
+use tracing::dispatcher::set_default;
 
-use crate::runtime::Mutex;
+use crate::runtime::{Mutex, spawn::current_dispatch};
 
 const REREAD_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_SIZE: u64 = 64 << 20;
@@ -143,11 +143,9 @@ struct Watcher {
 
 impl Watcher {
     fn spawn(self, stopped: Receiver<Infallible>) -> io::Result<()> {
-        let dispatch = Dispatch::default();
+        let dispatch = current_dispatch();
         let run = move || {
-            // Carrying over the absence of a subscriber would hide one that is installed later.
-            let has_subscriber = !dispatch.is::<NoSubscriber>();
-            let _default = has_subscriber.then(|| dispatcher::set_default(&dispatch));
+            let _default = dispatch.as_ref().map(set_default);
             self.run(&stopped);
         };
         thread::Builder::new().name("quorumlock-tls".to_owned()).spawn(run).map(drop)

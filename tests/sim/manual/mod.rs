@@ -1,4 +1,5 @@
 //! The scenarios that the manual describes.
 
 mod assumptions;
+mod deployment;
 mod matrix;

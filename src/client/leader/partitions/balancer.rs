@@ -1,15 +1,19 @@
 //! Carries out the plan of one replica, and reports what keeps it from doing so.
 
-use std::{collections::BTreeMap, convert::Infallible, mem, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, mem, sync::Arc, time::Duration};
 
-use futures::future::join_all;
-use tokio::{sync::mpsc::UnboundedSender, time::sleep};
+use futures::future::{join, join_all};
+use tokio::{
+    sync::mpsc::UnboundedSender,
+    time::{sleep, timeout},
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    handle::Handle,
     membership::{MAX_MEMBERS, Membership},
     plan::{INTERVAL, Join, Planner, Status},
-    term::PartitionGuard,
+    term::{PartitionGuard, Term},
 };
 use crate::{
     backend::headroom::{self, REMEDY},
@@ -17,6 +21,7 @@ use crate::{
         guard::fenced_guard::FencedGuard,
         locker::{Locker, check_runtime},
     },
+    runtime::Moment,
     types::{AcquireError, options::check_count, resource::check_stem},
 };
 
@@ -24,12 +29,8 @@ const MAX_PARTITIONS: usize = 1_024;
 const LONGEST_SUFFIX: &str = "#member-64-of-1024";
 /// Within this time, every other replica has read the locks and acted on them.
 const REACTION_TIME: Duration = Duration::from_secs(4);
-
-/// The balancer's side of a running term.
-struct Handle {
-    stop: CancellationToken,
-    ended: CancellationToken,
-}
+/// Within this time after its drain timeout, a term that is not blocked has ended.
+const CANCELLATION_TIME: Duration = Duration::from_millis(500);
 
 /// A condition that is logged when it begins.
 #[derive(Default)]
@@ -56,10 +57,15 @@ pub(super) struct Balancer {
     name: String,
     count: usize,
     ttl: Duration,
+    drain_timeout: Duration,
+    /// When the replica gives up unless it has joined the members.
+    join_by: Moment,
     membership: Membership,
     planner: Planner,
     terms: BTreeMap<usize, Handle>,
-    acquired: UnboundedSender<PartitionGuard>,
+    acquired: UnboundedSender<Term>,
+    /// Cancel this to stop all terms, and to make [`run`](Self::run) return.
+    pub(super) draining: CancellationToken,
     warnings: Warnings,
 }
 
@@ -68,58 +74,115 @@ impl Balancer {
         locker: &Locker,
         name: &str,
         count: usize,
-        acquired: UnboundedSender<PartitionGuard>,
+        drain_timeout: Duration,
+        acquired: UnboundedSender<Term>,
     ) -> Result<Self, AcquireError> {
         check_stem(name, LONGEST_SUFFIX.len())?;
         check_count("the number of partitions", count, MAX_PARTITIONS)?;
         let ttl = locker.default_params()?.ttl;
         check_runtime()?;
+        locker.warn_about_max_hold(name);
 
         Ok(Self {
             locker: locker.for_lock(name),
             name: name.to_owned(),
             count,
             ttl,
+            drain_timeout,
+            join_by: join_deadline(locker),
             membership: Membership::new(locker, name, count),
-            planner: Planner::new(ttl.max(REACTION_TIME)),
+            planner: Planner::new(ttl.max(REACTION_TIME), drain_timeout),
             terms: BTreeMap::new(),
             acquired,
+            draining: CancellationToken::new(),
             warnings: Warnings::default(),
         })
     }
 
-    pub(super) async fn run(mut self) -> Result<Infallible, AcquireError> {
-        let locker = self.locker.clone();
-        let wait = locker.context.defaults.election_wait;
-        let mut join_by = locker.clock.now().plus(wait);
+    /// Balances until the replica has drained, or until an error that a retry cannot fix.
+    pub(super) async fn run(mut self) -> Result<(), AcquireError> {
+        let draining = self.draining.clone();
         loop {
-            let was_member = self.membership.has_joined();
-            let joined = self.membership.join().await;
-            match &joined {
-                Ok(()) => join_by = locker.clock.now().plus(wait),
-                Err(error) if error.is_retryable() && locker.clock.now() < join_by => {}
-                Err(error) => return Err(error.clone()),
+            tokio::select! {
+                biased;
+                () = draining.cancelled() => break,
+                result = self.round() => result?,
             }
+        }
+        self.drain().await;
+        Ok(())
+    }
 
-            let join = match &joined {
-                Ok(()) if !was_member => Join::New,
-                Err(error) if is_outage(error) => Join::Failed,
-                Ok(()) | Err(_) => Join::Unchanged,
-            };
-            let may_act = self.planner.begin_round(Status { is_ready: locker.is_ready(), join });
-            let result = if may_act { self.balance().await.and(joined) } else { joined };
-            let outage = match result {
-                Err(error) if !error.is_retryable() => return Err(error),
-                result => result.err().filter(is_outage),
-            };
-            if outage.is_some() {
-                self.planner.record_outage();
+    async fn round(&mut self) -> Result<(), AcquireError> {
+        // 1. Check on the running terms.
+        self.terms.retain(|_, term| !term.ended.is_cancelled());
+        self.terms.values_mut().for_each(Handle::observe);
+        self.warn_of_blocked_terms();
+
+        // 2. Become or stay a member.
+        let was_member = self.membership.has_joined();
+        let join_error = self.join().await?;
+        let mut outage = join_error.filter(is_outage);
+        let join = if outage.is_some() {
+            Join::Failed
+        } else if !was_member && self.membership.has_joined() {
+            Join::New
+        } else {
+            Join::Unchanged
+        };
+
+        // 3. Take or give up partitions.
+        if self.planner.begin_round(Status { is_ready: self.locker.is_ready(), join }) {
+            match self.balance().await {
+                Ok(()) => {}
+                Err(error) if error.is_retryable() => outage = Some(error).filter(is_outage),
+                Err(error) => return Err(error),
             }
-            self.report(outage.as_ref());
+        }
 
-            locker.background.until_closing(sleep(INTERVAL)).await.ok_or(AcquireError::ShutDown)?;
-            if let Some(error) = locker.backend.closed() {
-                return Err(error);
+        // 4. Report what kept the replica from its plan.
+        if outage.is_some() {
+            self.planner.record_outage();
+        }
+        self.report(outage.as_ref());
+
+        // 5. Wait for the next round.
+        self.locker
+            .background
+            .until_closing(sleep(INTERVAL))
+            .await
+            .ok_or(AcquireError::ShutDown)?;
+        self.locker.backend.closed().map_or(Ok(()), Err)
+    }
+
+    /// Returns the error of an attempt that the next round may repeat, and fails with any other.
+    async fn join(&mut self) -> Result<Option<AcquireError>, AcquireError> {
+        match self.membership.join().await {
+            Ok(()) => {
+                self.join_by = join_deadline(&self.locker);
+                Ok(None)
+            }
+            Err(error) if error.is_retryable() && self.locker.clock.now() < self.join_by => {
+                Ok(Some(error))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Leaves the members, so that their shares cover the partitions that this replica releases, and
+    /// waits for its terms.
+    async fn drain(&mut self) {
+        let ends = join_all(self.terms.values().map(|term| term.ended.cancelled()));
+        let limit = self.drain_timeout.saturating_add(CANCELLATION_TIME);
+        timeout(limit, join(self.membership.leave(), ends)).await.ok();
+
+        for (partition, term) in &self.terms {
+            if !term.ended.is_cancelled() {
+                tracing::warn!(
+                    name = self.lock_of(*partition),
+                    "the drain timeout has elapsed, but the partition's work is blocked; it keeps \
+                     its lock until it returns or the client shuts down"
+                );
             }
         }
     }
@@ -128,8 +191,20 @@ impl Balancer {
         format!("{}#partition-{partition}", self.name)
     }
 
-    fn leading(&self) -> impl Iterator<Item = &Handle> {
-        self.terms.values().filter(|term| !term.stop.is_cancelled())
+    /// Counts the terms that are not about to end. Another one moves in place of an overdue term.
+    fn leading(&self) -> usize {
+        let stays =
+            |term: &&Handle| !term.stop.is_cancelled() || term.is_overdue(self.drain_timeout);
+        self.terms.values().filter(stays).count()
+    }
+
+    /// Signals terms to stop until `target` remain. Blocked terms come last, because they may not react.
+    fn give_up_all_but(&self, target: usize) {
+        let excess = self.leading().saturating_sub(target);
+        let mut running: Vec<_> =
+            self.terms.values().filter(|term| !term.stop.is_cancelled()).collect();
+        running.sort_by_key(|term| Reverse(term.blocked_for()));
+        running.iter().rev().take(excess).for_each(|term| term.stop.cancel());
     }
 
     fn has_room(&self) -> bool {
@@ -137,13 +212,12 @@ impl Balancer {
     }
 
     async fn balance(&mut self) -> Result<(), AcquireError> {
-        self.terms.retain(|_, term| !term.ended.is_cancelled());
         let (share, mut free) = self.read().await;
         let now = self.locker.clock.now();
         self.planner.observe(&free, now);
-        let plan = self.planner.plan(share, self.leading().count(), now);
+        let plan = self.planner.plan(share, self.leading(), now);
 
-        self.leading().skip(plan.target).for_each(|term| term.stop.cancel());
+        self.give_up_all_but(plan.target);
         if plan.should_rejoin && self.has_room() {
             self.planner.rejoined();
             self.membership.leave().await;
@@ -185,7 +259,7 @@ impl Balancer {
         // The batches grow, so that a failing server receives only one attempt.
         let mut batch_size = 1;
         loop {
-            let wanted = target.saturating_sub(self.leading().count());
+            let wanted = target.saturating_sub(self.leading());
             let batch: Vec<_> = free.by_ref().take(wanted.min(batch_size)).collect();
             if batch.is_empty() {
                 return Ok(());
@@ -208,11 +282,37 @@ impl Balancer {
     }
 
     fn start_term(&mut self, partition: usize, guard: FencedGuard) {
-        let stop = CancellationToken::new();
-        let ended = CancellationToken::new();
-        self.terms.insert(partition, Handle { stop: stop.clone(), ended: ended.clone() });
+        let handle = Handle::new(&self.draining);
+        let stop = handle.stop.clone();
+        let term = Term {
+            guard: Arc::new(PartitionGuard {
+                guard,
+                stop,
+                _ended: handle.ended.clone().drop_guard(),
+            }),
+            partition,
+            drain_timeout: self.drain_timeout,
+            draining: self.draining.clone(),
+            polls: Arc::clone(&handle.polls),
+        };
+        self.terms.insert(partition, handle);
         self.planner.taken(partition);
-        self.acquired.send(PartitionGuard { guard, partition, stop, ended }).ok();
+        self.acquired.send(term).ok();
+    }
+
+    fn warn_of_blocked_terms(&mut self) {
+        let limit = self.drain_timeout.max(self.ttl);
+        for (partition, term) in &mut self.terms {
+            let is_stuck = term.blocked_for() >= limit || term.is_overdue(self.drain_timeout);
+            if is_stuck && !mem::replace(&mut term.has_warned, true) {
+                tracing::warn!(
+                    name = self.name,
+                    partition,
+                    "the partition's work is blocked, and keeps its lock until it yields or drops \
+                     its guard; check it for a synchronous call that hangs"
+                );
+            }
+        }
     }
 
     fn report(&mut self, outage: Option<&AcquireError>) {
@@ -251,6 +351,10 @@ impl Balancer {
             );
         }
     }
+}
+
+fn join_deadline(locker: &Locker) -> Moment {
+    locker.clock.now().plus(locker.context.defaults.election_wait)
 }
 
 fn is_outage(error: &AcquireError) -> bool {

@@ -6,37 +6,96 @@
 //! 2. [plans](plan) which partitions to take and how many to give up;
 //! 3. starts a [`term`] for each lock that it acquires, or signals terms to stop.
 //!
+//! When it drains, it leaves the members, signals all terms and waits for them.
+//!
 //! Exclusion rests only on each partition's lock. Everything else can at worst upset the balance.
 
 mod plan;
 pub(crate) mod term;
+mod handle;
 mod membership;
 mod balancer;
 
-use std::convert::Infallible;
+use std::{convert::Infallible, fmt::Display, pin::pin, sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
-use tokio::sync::mpsc::unbounded_channel;
+use tokio::{sync::mpsc::unbounded_channel, time::timeout};
+use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument;
 
-use self::{balancer::Balancer, term::PartitionGuard};
+use self::{
+    balancer::Balancer,
+    term::{PartitionGuard, Term},
+};
 use super::election::LeadError;
 use crate::client::locker::Locker;
 
+const DEFAULT_DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
+/// The drain timeout of [`Locker::lead_partitions`].
+const FIXED_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a drain waits for the last releases, which otherwise continue in the background.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The settings of [`Locker::lead_partitions_until`].
+#[derive(Clone, Copy, Debug)]
+#[must_use]
+pub struct Partitions {
+    count: usize,
+    drain_timeout: Duration,
+}
+
+impl Partitions {
+    /// Describes the partitions `0..count`. The count is at most 1,024, and must be the same on
+    /// every replica.
+    pub fn new(count: usize) -> Self {
+        Self { count, drain_timeout: DEFAULT_DRAIN_TIMEOUT }
+    }
+
+    /// Sets how long work may continue after the [signal to stop](PartitionGuard::stop_requested),
+    /// when its partition moves or its replica drains. Defaults to 25 s, which fits the default
+    /// grace period of Kubernetes.
+    pub fn drain_timeout(mut self, limit: Duration) -> Self {
+        self.drain_timeout = limit;
+        self
+    }
+}
+
 impl Locker {
-    /// Runs `work` for this replica's share of the partitions `0..count`.
+    /// Runs `work` for this replica's share of the partitions, until `stop` resolves.
     ///
-    /// Call this on up to 64 replicas, with the same `name` and a `count` of at most 1,024. Each
-    /// partition has one leader at a time, which holds the lock `<name>#partition-<number>` and
-    /// runs a clone of `work`. All of a replica's partitions run concurrently within this future.
+    /// Call this on up to 64 replicas, with the same `name`. Each partition has one leader at a
+    /// time, which holds the lock `<name>#partition-<number>` and runs a clone of `work` in its own
+    /// task, on the caller's runtime.
     ///
     /// A replica starts its first work after 2 s, so that replicas that start together count each other.
     /// Shares differ by at most one. When a replica joins or leaves, only the necessary partitions
-    /// move, within 15 s, or within that plus the TTL after a crash. Work that has to move is
-    /// [signalled](PartitionGuard::stop_requested), and cancelled unless it returns within 5 s. If
-    /// its lock is lost, it is cancelled at once, as in [`lead_with`](Self::lead_with).
+    /// move. Their work is [signalled](PartitionGuard::stop_requested) within a few seconds, and
+    /// cancelled unless it returns within the [drain timeout](Partitions::drain_timeout). After a
+    /// crash, a move also takes the TTL. If its lock is lost, work is cancelled at once, as in
+    /// [`lead_with`](Self::lead_with).
     ///
     /// If `work` returns or panics without a signal, its partition is released, and starts again
-    /// within about 6 s if the shares are even. Handle its errors inside the closure.
+    /// within about 6 s if the shares are even. Errors and panics are logged as warnings.
+    ///
+    /// # Draining
+    ///
+    /// Once `stop` resolves, the replica takes no further partition, and signals all its work. It
+    /// releases each partition as soon as its work returns, and another replica takes it within a
+    /// few seconds. The call returns when all work has returned, or at most 2 s after the drain
+    /// timeout, with a warning for each partition that has not. Call [`shutdown`](Self::shutdown)
+    /// only afterwards.
+    ///
+    /// # Blocking work
+    ///
+    /// Work that blocks its thread cannot be cancelled, and keeps its lock. The client warns about
+    /// it after the drain timeout or the TTL, and moves another partition in its place. The other
+    /// partitions continue only if the runtime has a free worker thread, and the client has its
+    /// [dedicated thread](crate::LockerBuilder::dedicated_thread).
+    ///
+    /// Work in `spawn_blocking` outlives a cancellation too. Move a clone of the guard into it,
+    /// which keeps the lock until that clone is dropped, and check
+    /// [`is_stop_requested`](PartitionGuard::is_stop_requested) there. That also becomes `true`
+    /// when the term ends for any other reason.
     ///
     /// # Uneven shares
     ///
@@ -64,23 +123,81 @@ impl Locker {
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future cancels all work and releases the locks in the background.
+    /// Cancel safe: dropping the future aborts all work without draining it. Each lock is released
+    /// in the background, once its work has been dropped.
     ///
     /// # Examples
     ///
     /// ```no_run
-    /// # async fn consume_batch(_partition: usize, _token: quorumlock::FencingToken) {}
+    /// # async fn consume_batch(_: usize, _: quorumlock::FencingToken) -> std::io::Result<()> { Ok(()) }
     /// # async fn example(locker: quorumlock::Locker) -> Result<(), quorumlock::LeadError> {
+    /// use quorumlock::Partitions;
+    ///
+    /// let stop = tokio::signal::ctrl_c();
     /// locker
-    ///     .lead_partitions("orders", 12, async |term, partition| {
+    ///     .lead_partitions_until("orders", Partitions::new(12), stop, async |term, partition| {
     ///         while !term.is_stop_requested() {
-    ///             consume_batch(partition, term.token()).await;
+    ///             consume_batch(partition, term.token()).await?;
     ///         }
+    ///         Ok::<_, std::io::Error>(())
     ///     })
     ///     .await?;
+    /// locker.shutdown().await;
     /// # Ok(())
     /// # }
     /// ```
+    pub async fn lead_partitions_until<F, E>(
+        &self,
+        name: &str,
+        partitions: Partitions,
+        stop: impl Future,
+        work: impl FnOnce(Arc<PartitionGuard>, usize) -> F + Clone + Send + 'static,
+    ) -> Result<(), LeadError>
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Display + Send + 'static,
+    {
+        let Partitions { count, drain_timeout } = partitions;
+        let (sender, mut acquired) = unbounded_channel();
+        let balancer = Balancer::new(self, name, count, drain_timeout, sender)?;
+        let draining = balancer.draining.clone();
+
+        // On the client's own runtime, the balancer runs even if work blocks all of the caller's threads.
+        let (caller, mut balancing) =
+            self.background.spawn_beside_caller(balancer.run().boxed())?;
+
+        let mut stop = pin!(stop);
+        let mut terms = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                biased;
+                _ = &mut stop, if !draining.is_cancelled() => draining.cancel(),
+                drained = &mut balancing => break drained?,
+                Some(term) = acquired.recv() => {
+                    let work = work.clone();
+                    let task = term.run(async move |guard, partition| work(guard, partition).await);
+                    terms.push(AbortOnDropHandle::new(caller.spawn(task.in_current_span())));
+                }
+                Some(_) = terms.next() => {}
+            }
+        }
+        timeout(RELEASE_TIMEOUT, terms.count()).boxed().await.ok();
+        Ok(())
+    }
+
+    /// Like [`lead_partitions_until`](Self::lead_partitions_until), for work that borrows from its
+    /// caller or is not `Send`. Replicas of both methods can share partitions.
+    ///
+    /// All of a replica's partitions run within this future, so one that blocks stops the others.
+    /// The method cannot drain, and work that has to move gets 5 s to return.
+    ///
+    /// # Errors
+    ///
+    /// See [`lead_partitions_until`](Self::lead_partitions_until).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: dropping the future cancels all work and releases the locks in the background.
     pub async fn lead_partitions(
         &self,
         name: &str,
@@ -88,17 +205,25 @@ impl Locker {
         work: impl AsyncFnOnce(&PartitionGuard, usize) + Clone,
     ) -> Result<Infallible, LeadError> {
         let (sender, mut acquired) = unbounded_channel();
-        let mut balancing = Balancer::new(self, name, count, sender)?.run().boxed();
-        self.warn_about_max_hold(name);
+        let mut balancing =
+            Balancer::new(self, name, count, FIXED_DRAIN_TIMEOUT, sender)?.run().boxed();
 
         let mut terms = FuturesUnordered::new();
         loop {
             tokio::select! {
                 biased;
                 Err(error) = &mut balancing => return Err(error.into()),
-                Some(guard) = acquired.recv() => terms.push(term::run(guard, work.clone())),
+                Some(term) = acquired.recv() => terms.push(run_borrowed(term, work.clone())),
                 Some(()) = terms.next() => {}
             }
         }
     }
+}
+
+async fn run_borrowed(term: Term, work: impl AsyncFnOnce(&PartitionGuard, usize)) {
+    let work = async move |guard: Arc<PartitionGuard>, partition| {
+        work(&guard, partition).await;
+        Ok::<_, Infallible>(())
+    };
+    term.run(work).await;
 }

@@ -13,8 +13,8 @@ use crate::runtime::Moment;
 
 /// The pause between two plans.
 pub(super) const INTERVAL: Duration = Duration::from_secs(2);
-/// The time in which partitions move.
-const MOVE_TIME: Duration = Duration::from_secs(15);
+/// The time in which partitions move, apart from the drain timeout.
+const MOVE_TIME: Duration = Duration::from_secs(10);
 const MAX_REJOIN_DELAY: Duration = Duration::from_secs(900);
 
 /// Returns the share of the member that joined after `rank` others.
@@ -48,6 +48,7 @@ pub(super) struct Plan {
 
 pub(super) struct Planner {
     orphan_after: Duration,
+    move_time: Duration,
     was_ready: bool,
     free_since: BTreeMap<usize, Moment>,
     /// How many partitions the replica leads above its share.
@@ -59,14 +60,16 @@ pub(super) struct Planner {
 }
 
 impl Planner {
-    pub(super) fn new(orphan_after: Duration) -> Self {
+    pub(super) fn new(orphan_after: Duration, drain_timeout: Duration) -> Self {
+        let move_time = MOVE_TIME.saturating_add(drain_timeout);
         Self {
             orphan_after,
+            move_time,
             was_ready: true,
             free_since: BTreeMap::new(),
             adopted: 0,
             short_since: None,
-            rejoin_delay: MOVE_TIME,
+            rejoin_delay: move_time,
         }
     }
 
@@ -115,28 +118,56 @@ impl Planner {
 
     /// `share` is `None` if the members are unknown. `leading` excludes the terms that are stopping.
     pub(super) fn plan(&mut self, share: Option<usize>, leading: usize, now: Moment) -> Plan {
-        let with_orphans = leading.saturating_add(self.orphans(now));
-        let Some(share) = share else { return Plan { target: with_orphans, should_rejoin: false } };
+        let orphans = self.orphans(now);
+        let Some(share) = share else {
+            // Without a share, the replica keeps what it has, and only adopts.
+            return Plan { target: leading.saturating_add(orphans), should_rejoin: false };
+        };
 
-        // An adoption ends when another replica takes the partition over.
         let available = leading.saturating_add(self.free_since.len());
-        self.adopted = self.adopted.min(available.saturating_sub(share));
-        if with_orphans > leading {
-            self.adopted = self.adopted.max(with_orphans.saturating_sub(share));
-        }
-
-        if leading >= share {
-            self.rejoin_delay = MOVE_TIME;
-        }
-        self.short_since = (available < share).then(|| self.short_since.unwrap_or(now));
-        // A crashed replica's partitions can outlast its membership by up to a TTL.
-        let limit = self.rejoin_delay.saturating_add(self.orphan_after);
-        let should_rejoin = self.short_since.is_some_and(|since| now.since(since) >= limit);
+        self.end_adoptions(share, available);
+        self.adopt(share, leading, orphans);
+        let should_rejoin = self.has_been_short(share, leading, available, now);
         Plan { target: share.saturating_add(self.adopted), should_rejoin }
     }
 
+    /// An adoption ends when another replica takes the partition over.
+    fn end_adoptions(&mut self, share: usize, available: usize) {
+        self.adopted = self.adopted.min(available.saturating_sub(share));
+    }
+
+    /// Makes room for the orphans above the share.
+    fn adopt(&mut self, share: usize, leading: usize, orphans: usize) {
+        if orphans > 0 {
+            let above_share = leading.saturating_add(orphans).saturating_sub(share);
+            self.adopted = self.adopted.max(above_share);
+        }
+    }
+
+    /// Whether the replica has found no partition for its share for longer than a move takes.
+    fn has_been_short(
+        &mut self,
+        share: usize,
+        leading: usize,
+        available: usize,
+        now: Moment,
+    ) -> bool {
+        if leading >= share {
+            self.rejoin_delay = self.move_time;
+        }
+        if available >= share {
+            self.short_since = None;
+            return false;
+        }
+
+        // A crashed replica's partitions can outlast its membership by up to a TTL.
+        let limit = self.rejoin_delay.saturating_add(self.orphan_after);
+        now.since(*self.short_since.get_or_insert(now)) >= limit
+    }
+
     pub(super) fn rejoined(&mut self) {
-        self.rejoin_delay = self.rejoin_delay.saturating_mul(2).min(MAX_REJOIN_DELAY);
+        self.rejoin_delay =
+            self.rejoin_delay.saturating_mul(2).min(MAX_REJOIN_DELAY).max(self.move_time);
     }
 }
 
@@ -150,7 +181,7 @@ mod tests {
 
     #[test]
     fn replica_waits_for_one_round_after_joining_or_recovering() {
-        let mut planner = Planner::new(TTL);
+        let mut planner = Planner::new(TTL, TTL);
         let rounds = [Status { join: Join::New, ..READY }, READY, UNREADY, READY, READY];
         let may_act = rounds.map(|status| planner.begin_round(status));
         assert_eq!(may_act, [false, true, true, false, true]);
@@ -158,14 +189,14 @@ mod tests {
 
     #[test]
     fn replica_that_cannot_join_reads_nothing() {
-        assert!(!Planner::new(TTL).begin_round(Status { join: Join::Failed, ..UNREADY }));
+        assert!(!Planner::new(TTL, TTL).begin_round(Status { join: Join::Failed, ..UNREADY }));
     }
 
     #[test]
     fn partition_that_was_free_during_an_outage_is_no_orphan() {
         let start = Moment::default();
         for (status, orphans) in [(READY, 1), (UNREADY, 0)] {
-            let mut planner = Planner::new(TTL);
+            let mut planner = Planner::new(TTL, TTL);
             planner.begin_round(status);
             planner.observe(&[7], start);
 

@@ -1,37 +1,45 @@
 //! One replica's leadership of one partition.
 
-use std::{ops::Deref, panic::AssertUnwindSafe, pin::pin, time::Duration};
+use std::{
+    fmt::Display,
+    future::poll_fn,
+    ops::Deref,
+    panic::AssertUnwindSafe,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use futures::FutureExt;
-use tokio::time::{sleep, sleep_until};
-use tokio_util::sync::CancellationToken;
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::plan::INTERVAL;
 use crate::{
-    backend::loss::Role,
+    backend::{interface::Lease, loss::Role},
     client::{
         guard::fenced_guard::FencedGuard, leader::election::step_down, locker::run::while_held,
     },
     runtime::due_after,
 };
 
-/// How long work may continue after the signal to stop.
-const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The lock of one partition, which [`Locker::lead_partitions`](crate::Locker::lead_partitions)
+/// The lock of one partition, which [`Locker::lead_partitions_until`](crate::Locker::lead_partitions_until)
 /// passes to its closure. It dereferences to a [`FencedGuard`].
 #[derive(Debug)]
 pub struct PartitionGuard {
     pub(super) guard: FencedGuard,
-    pub(super) partition: usize,
     pub(super) stop: CancellationToken,
-    /// Until this is cancelled, the partition counts towards the replica's share.
-    pub(super) ended: CancellationToken,
+    /// Tells the balancer that the term has ended.
+    pub(super) _ended: DropGuard,
 }
 
 impl PartitionGuard {
-    /// Returns `true` if the partition has to move to another replica. The work then has 5 s to
-    /// return, during which it keeps the lock.
+    /// Returns `true` if the partition has to move, or this replica is draining. The work then keeps
+    /// the lock for the [drain timeout](crate::Partitions::drain_timeout), or for 5 s under
+    /// [`lead_partitions`](crate::Locker::lead_partitions).
     #[must_use]
     pub fn is_stop_requested(&self) -> bool {
         self.stop.is_cancelled()
@@ -45,11 +53,6 @@ impl PartitionGuard {
     pub async fn stop_requested(&self) {
         self.stop.cancelled().await;
     }
-
-    async fn overdue(&self) {
-        self.stop_requested().await;
-        sleep(STOP_TIMEOUT).await;
-    }
 }
 
 impl Deref for PartitionGuard {
@@ -60,36 +63,95 @@ impl Deref for PartitionGuard {
     }
 }
 
-/// Runs `work` until it returns, panics, loses its lock or is overdue, and then releases the lock.
-pub(super) async fn run(term: PartitionGuard, work: impl AsyncFnOnce(&PartitionGuard, usize)) {
-    let lease = term.lend();
-    let name = lease.name();
-    lease.loss().set_role(Role::Leader);
-    tracing::info!(name, token = %term.token(), "became leader");
+/// A lock that the balancer has acquired, and whose work has yet to start.
+pub(super) struct Term {
+    pub(super) guard: Arc<PartitionGuard>,
+    pub(super) partition: usize,
+    pub(super) drain_timeout: Duration,
+    pub(super) draining: CancellationToken,
+    /// Incremented before and after each poll of the work.
+    pub(super) polls: Arc<AtomicU64>,
+}
 
-    let visible_until = due_after(INTERVAL);
-    let working = async { while_held(&lease, pin!(work(&term, term.partition))).await };
-    tokio::select! {
-        biased;
+impl Term {
+    /// Runs `work` until it returns, panics, loses its lock or is overdue, and then releases the lock.
+    pub(super) async fn run<E: Display>(
+        self,
+        work: impl AsyncFnOnce(Arc<PartitionGuard>, usize) -> Result<(), E>,
+    ) {
+        let lease = self.guard.lend();
+        let _ending = Ending { lease: &*lease, stop: self.guard.stop.clone() };
+        lease.loss().set_role(Role::Leader);
+        tracing::info!(name = lease.name(), token = %self.guard.token(), "became leader");
+
+        let visible_until = due_after(INTERVAL);
+        self.work(&lease, work).await;
+
+        // Stop the tasks that the work has spawned, even if the release has to wait.
+        lease.loss().end_guard();
+
+        // If no other replica saw this term, all of them would adopt the partition.
+        if !self.guard.is_lost() && Instant::now() < visible_until {
+            self.draining.run_until_cancelled(sleep_until(visible_until)).boxed().await;
+        }
+
+        // If a blocking task still has the guard, dropping it there releases the lock.
+        if let Some(guard) = Arc::into_inner(self.guard).map(|term| term.guard) {
+            step_down(&*lease, guard.into()).boxed().await;
+        }
+    }
+
+    async fn work<E: Display>(
+        &self,
+        lease: &Arc<dyn Lease>,
+        work: impl AsyncFnOnce(Arc<PartitionGuard>, usize) -> Result<(), E>,
+    ) {
+        let name = lease.name();
+        let working = async {
+            let work = pin!(work(Arc::clone(&self.guard), self.partition));
+            if let Some(Err(error)) = while_held(lease, work).await {
+                tracing::warn!(name, %error, "the partition's work failed, and will start again");
+            }
+        };
         // A panic that propagated would end this replica's other partitions, and then those of each
         // replica that takes this one over.
-        ended = AssertUnwindSafe(working).catch_unwind() => {
-            if ended.is_err() {
-                tracing::warn!(name, "the partition's work panicked, and will start again");
+        let mut working = pin!(AssertUnwindSafe(working).catch_unwind());
+        let counted = poll_fn(|context| {
+            self.polls.fetch_add(1, Ordering::Relaxed);
+            let poll = working.as_mut().poll(context);
+            self.polls.fetch_add(1, Ordering::Relaxed);
+            poll
+        });
+
+        let limit = self.drain_timeout;
+        let stop = self.guard.stop.clone();
+        let overdue = async move {
+            stop.cancelled().await;
+            sleep(limit).await;
+        };
+        tokio::select! {
+            biased;
+            ended = counted => {
+                if ended.is_err() {
+                    tracing::warn!(name, "the partition's work panicked, and will start again");
+                }
+            }
+            () = overdue.boxed() => {
+                tracing::warn!(name, ?limit, "cancelled the partition's work, because it did not return after stop_requested");
             }
         }
-        () = term.overdue().boxed() => {
-            tracing::warn!(name, limit = ?STOP_TIMEOUT, "cancelled the work of a moving partition, because it did not return after stop_requested");
-        }
     }
+}
 
-    // Stop the tasks that the work has spawned, even if the release has to wait.
-    lease.loss().end_guard();
+/// Signals the end of a term to the tasks that still have its guard, even if the term is aborted.
+struct Ending<'a> {
+    lease: &'a dyn Lease,
+    stop: CancellationToken,
+}
 
-    // If no other replica saw this term, all of them would adopt the partition.
-    if !term.is_lost() {
-        sleep_until(visible_until).boxed().await;
+impl Drop for Ending<'_> {
+    fn drop(&mut self) {
+        self.lease.loss().end_guard();
+        self.stop.cancel();
     }
-    step_down(&*lease, term.guard.into()).boxed().await;
-    term.ended.cancel();
 }

@@ -26,8 +26,19 @@ pub(super) async fn partitions(client: &Client) {
         Hold::fenced(client, guard, since).keep_with_work(client.dice.up_to(ttl * 4)).await;
     };
 
-    let lead = current::lead_partitions(&client.locker, &name, PARTITIONS, term);
-    let for_a_while = async { timeout(client.dice.up_to(ttl * 6), lead).await.unwrap_or(Ok(())) };
+    let duration = client.dice.up_to(ttl * 6);
+    let for_a_while = async {
+        if client.dice.chance(60) {
+            // Some calls are dropped before they have drained.
+            let lead = current::lead_partitions(&client.locker, &name, PARTITIONS, duration, term);
+            timeout(client.dice.up_to(ttl * 12), lead).await.unwrap_or(Ok(()))
+        } else {
+            let lead = client
+                .locker
+                .lead_partitions(&name, PARTITIONS, async |guard, _| term(guard).await);
+            timeout(duration, lead).await.map_or(Ok(()), |ended| ended.map(drop))
+        }
+    };
     client.call(Call::Acquire(Recipe::Partitions), for_a_while).await.ok();
 }
 

@@ -9,7 +9,7 @@ use std::{future::pending, hint::black_box, ops::ControlFlow, time::Duration};
 use fred::clients::Client;
 use quorumlock::{
     AllGuard, Election, FencedGuard, FencingToken, FleetAdmission, FleetReset, LockGuard,
-    LockOptions, Locker, NodeEvents, RunError,
+    LockOptions, Locker, NodeEvents, Partitions, RunError,
     conformance::{self, Suite},
     etcd::{Etcd, EtcdGuard},
     fenced::{self, redis::Fence},
@@ -101,6 +101,7 @@ async fn level_9() {
         locker.downgrade(any()),
         locker.revoke(NAME, any()),
         locker.lead_partitions(NAME, 2, async |term, _| term.stop_requested().await),
+        locker.lead_partitions_until(NAME, Partitions::new(2), work(), async |_, _| Ok::<_, String>(())),
     }
 
     // Guards.

@@ -1,0 +1,58 @@
+//! The balancer's view of a running term.
+//!
+//! Times are counted in the balancer's rounds, so that a pause of the whole process blames no term.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use tokio_util::sync::CancellationToken;
+
+use super::plan::INTERVAL;
+
+#[derive(Default)]
+pub(super) struct Handle {
+    pub(super) stop: CancellationToken,
+    /// Cancelled when the guard is dropped.
+    pub(super) ended: CancellationToken,
+    /// Odd while the work is being polled.
+    pub(super) polls: Arc<AtomicU64>,
+    pub(super) has_warned: bool,
+    observed_polls: u64,
+    blocked_for: Duration,
+    stopping_for: Duration,
+}
+
+impl Handle {
+    /// The term is told to stop when `draining` is cancelled.
+    pub(super) fn new(draining: &CancellationToken) -> Self {
+        Self { stop: draining.child_token(), ..Self::default() }
+    }
+
+    /// Records that a round has passed.
+    pub(super) fn observe(&mut self) {
+        let polls = self.polls.load(Ordering::Relaxed);
+        let is_same_poll = polls % 2 == 1 && polls == self.observed_polls;
+        self.observed_polls = polls;
+        self.blocked_for =
+            if is_same_poll { self.blocked_for.saturating_add(INTERVAL) } else { Duration::ZERO };
+
+        if self.stop.is_cancelled() {
+            self.stopping_for = self.stopping_for.saturating_add(INTERVAL);
+        }
+    }
+
+    /// How long the work has run without yielding.
+    pub(super) fn blocked_for(&self) -> Duration {
+        self.blocked_for
+    }
+
+    /// Whether the term should have been cancelled a round ago, but still has its lock.
+    pub(super) fn is_overdue(&self, drain_timeout: Duration) -> bool {
+        self.stopping_for > drain_timeout.saturating_add(INTERVAL)
+    }
+}

@@ -40,7 +40,13 @@ use quorumlock::{
     fenced::sqlx::{CheckError, MIGRATION, check},
 };
 use sqlx::{PgConnection, PgPool, postgres::PgConnectOptions};
-use tokio::{net::TcpListener, signal, sync::Mutex, task::JoinError, time::sleep};
+use tokio::{
+    net::TcpListener,
+    signal,
+    sync::Mutex,
+    task::JoinError,
+    time::{sleep, timeout},
+};
 use tokio_util::task::TaskTracker;
 
 /// How long a crashed or paused replica keeps its locks.
@@ -48,6 +54,7 @@ const TTL: Duration = Duration::from_secs(3);
 /// How long a request waits for the lock. It exceeds the TTL, so requests outlast a crashed holder.
 const REQUEST_WAIT: Duration = Duration::from_secs(8);
 const AUDIT_PERIOD: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 const OUTBOX_POLL: Duration = Duration::from_millis(500);
 
 const SCHEMA: &str = "
@@ -255,7 +262,7 @@ async fn relay_outbox(locker: &Locker, pool: &PgPool, stop: impl Future) -> Resu
     tokio::select! {
         result = leader => result,
         // The leader finishes its step first, and a follower leaves at once.
-        _ = stop.then(|_| step.lock()) => Ok(()),
+        _ = stop.then(|_| timeout(DRAIN_TIMEOUT, step.lock())) => Ok(()),
     }
 }
 

@@ -171,6 +171,6 @@ async fn keep_awake(runtime: Option<Spawner>) -> Infallible {
     let Some(runtime) = runtime else { return pending().await };
     loop {
         sleep(WAKE_INTERVAL).await;
-        runtime.spawn(async {});
+        runtime.spawn(async {}).await.ok();
     }
 }

@@ -177,7 +177,7 @@ impl Balancer {
         timeout(limit, join(self.membership.leave(), ends)).await.ok();
 
         for (partition, term) in &self.terms {
-            if !term.ended.is_cancelled() {
+            if !term.ended.is_cancelled() && !term.is_lost() {
                 tracing::warn!(
                     name = self.lock_of(*partition),
                     "the drain timeout has elapsed, but the partition's work is blocked; it keeps \
@@ -191,18 +191,23 @@ impl Balancer {
         format!("{}#partition-{partition}", self.name)
     }
 
+    /// Blocking work can outlast its lock.
+    fn held_terms(&self) -> impl Iterator<Item = &Handle> {
+        self.terms.values().filter(|term| !term.is_lost())
+    }
+
     /// Counts the terms that are not about to end. Another one moves in place of an overdue term.
     fn leading(&self) -> usize {
         let stays =
             |term: &&Handle| !term.stop.is_cancelled() || term.is_overdue(self.drain_timeout);
-        self.terms.values().filter(stays).count()
+        self.held_terms().filter(stays).count()
     }
 
     /// Signals terms to stop until `target` remain. Blocked terms come last, because they may not react.
     fn give_up_all_but(&self, target: usize) {
         let excess = self.leading().saturating_sub(target);
         let mut running: Vec<_> =
-            self.terms.values().filter(|term| !term.stop.is_cancelled()).collect();
+            self.held_terms().filter(|term| !term.stop.is_cancelled()).collect();
         running.sort_by_key(|term| Reverse(term.blocked_for()));
         running.iter().rev().take(excess).for_each(|term| term.stop.cancel());
     }
@@ -282,7 +287,7 @@ impl Balancer {
     }
 
     fn start_term(&mut self, partition: usize, guard: FencedGuard) {
-        let handle = Handle::new(&self.draining);
+        let handle = Handle::new(guard.lease(), &self.draining);
         let stop = handle.stop.clone();
         let term = Term {
             guard: Arc::new(PartitionGuard {
@@ -304,14 +309,17 @@ impl Balancer {
         let limit = self.drain_timeout.max(self.ttl);
         for (partition, term) in &mut self.terms {
             let is_stuck = term.blocked_for() >= limit || term.is_overdue(self.drain_timeout);
-            if is_stuck && !mem::replace(&mut term.has_warned, true) {
-                tracing::warn!(
-                    name = self.name,
-                    partition,
-                    "the partition's work is blocked, and keeps its lock until it yields or drops \
-                     its guard; check it for a synchronous call that hangs"
-                );
+            if !is_stuck || term.is_lost() || mem::replace(&mut term.has_warned, true) {
+                continue;
             }
+            let problem = if term.has_started() {
+                "the partition's work is blocked, and keeps its lock until it yields or drops its \
+                 guard; check it for a synchronous call that hangs"
+            } else {
+                "the partition's work has not started, because a synchronous call blocks the \
+                 calling task or all worker threads; move such calls to spawn_blocking"
+            };
+            tracing::warn!(name = self.name, partition, "{problem}");
         }
     }
 

@@ -13,9 +13,10 @@ use std::{
 use tokio_util::sync::CancellationToken;
 
 use super::plan::INTERVAL;
+use crate::backend::interface::Lease;
 
-#[derive(Default)]
 pub(super) struct Handle {
+    lease: Arc<dyn Lease>,
     pub(super) stop: CancellationToken,
     /// Cancelled when the guard is dropped.
     pub(super) ended: CancellationToken,
@@ -29,24 +30,41 @@ pub(super) struct Handle {
 
 impl Handle {
     /// The term is told to stop when `draining` is cancelled.
-    pub(super) fn new(draining: &CancellationToken) -> Self {
-        Self { stop: draining.child_token(), ..Self::default() }
+    pub(super) fn new(lease: Arc<dyn Lease>, draining: &CancellationToken) -> Self {
+        Self {
+            lease,
+            stop: draining.child_token(),
+            ended: CancellationToken::new(),
+            polls: Arc::default(),
+            has_warned: false,
+            observed_polls: 0,
+            blocked_for: Duration::ZERO,
+            stopping_for: Duration::ZERO,
+        }
+    }
+
+    pub(super) fn is_lost(&self) -> bool {
+        self.lease.loss().reason().is_some()
+    }
+
+    pub(super) fn has_started(&self) -> bool {
+        self.observed_polls > 0
     }
 
     /// Records that a round has passed.
     pub(super) fn observe(&mut self) {
         let polls = self.polls.load(Ordering::Relaxed);
-        let is_same_poll = polls % 2 == 1 && polls == self.observed_polls;
+        let is_stuck = (polls == 0 || polls % 2 == 1) && polls == self.observed_polls;
         self.observed_polls = polls;
         self.blocked_for =
-            if is_same_poll { self.blocked_for.saturating_add(INTERVAL) } else { Duration::ZERO };
+            if is_stuck { self.blocked_for.saturating_add(INTERVAL) } else { Duration::ZERO };
 
         if self.stop.is_cancelled() {
             self.stopping_for = self.stopping_for.saturating_add(INTERVAL);
         }
     }
 
-    /// How long the work has run without yielding.
+    /// How long the work has run without yielding, or has waited to start.
     pub(super) fn blocked_for(&self) -> Duration {
         self.blocked_for
     }

@@ -87,15 +87,19 @@ impl Locker {
     ///
     /// # Blocking work
     ///
-    /// Work that blocks its thread cannot be cancelled, and keeps its lock. The client warns about
-    /// it after the drain timeout or the TTL, and moves another partition in its place. The other
-    /// partitions continue only if the runtime has a free worker thread, and the client has its
-    /// [dedicated thread](crate::LockerBuilder::dedicated_thread).
+    /// Synchronous calls belong in `spawn_blocking` or `block_in_place`. Such work outlives a
+    /// cancellation, so it must check [`is_stop_requested`](PartitionGuard::is_stop_requested). Move
+    /// a clone of the guard into `spawn_blocking`, which keeps the lock until that clone is dropped.
+    /// **`shutdown` releases that lock too**, so if such work may outlast the drain timeout, end the
+    /// process with `std::process::exit` afterwards.
     ///
-    /// Work in `spawn_blocking` outlives a cancellation too. Move a clone of the guard into it,
-    /// which keeps the lock until that clone is dropped, and check
-    /// [`is_stop_requested`](PartitionGuard::is_stop_requested) there. That also becomes `true`
-    /// when the term ends for any other reason.
+    /// Work that blocks its thread in any other way also keeps its lock. The client warns about it
+    /// after the drain timeout or the TTL, whichever is longer, and moves another partition in its
+    /// place. The other partitions and the drain continue only if the runtime has a free worker
+    /// thread, and the client has its [dedicated thread](crate::LockerBuilder::dedicated_thread).
+    /// Even then, tokio stalls the task that the blocked work woke last, for example through a pool.
+    ///
+    /// This future starts the tasks and polls `stop`, so do not join it with one that blocks.
     ///
     /// # Uneven shares
     ///
@@ -161,6 +165,8 @@ impl Locker {
         let (sender, mut acquired) = unbounded_channel();
         let balancer = Balancer::new(self, name, count, drain_timeout, sender)?;
         let draining = balancer.draining.clone();
+        // An abort cannot reach work that does not yield.
+        let _signal_on_drop = draining.clone().drop_guard();
 
         // On the client's own runtime, the balancer runs even if work blocks all of the caller's threads.
         let (caller, mut balancing) =

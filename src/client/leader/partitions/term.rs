@@ -28,6 +28,9 @@ use crate::{
 
 /// The lock of one partition, which [`Locker::lead_partitions_until`](crate::Locker::lead_partitions_until)
 /// passes to its closure. It dereferences to a [`FencedGuard`].
+///
+/// The partition is neither released nor started again until every clone of its `Arc` has been
+/// dropped. To store it elsewhere, use [`Arc::downgrade`].
 #[derive(Debug)]
 pub struct PartitionGuard {
     pub(super) guard: FencedGuard,
@@ -40,9 +43,11 @@ impl PartitionGuard {
     /// Returns `true` if the partition has to move, or this replica is draining. The work then keeps
     /// the lock for the [drain timeout](crate::Partitions::drain_timeout), or for 5 s under
     /// [`lead_partitions`](crate::Locker::lead_partitions).
+    ///
+    /// Also returns `true` once the lock is lost or the work is cancelled, so that blocking code stops too.
     #[must_use]
     pub fn is_stop_requested(&self) -> bool {
-        self.stop.is_cancelled()
+        self.stop.is_cancelled() || self.guard.is_lost()
     }
 
     /// Waits until [`is_stop_requested`](Self::is_stop_requested) returns `true`.
@@ -51,7 +56,7 @@ impl PartitionGuard {
     ///
     /// Cancel safe.
     pub async fn stop_requested(&self) {
-        self.stop.cancelled().await;
+        self.stop.run_until_cancelled(self.guard.lost()).await;
     }
 }
 

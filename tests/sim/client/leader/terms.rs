@@ -3,6 +3,7 @@
 use std::{
     convert::Infallible,
     future::pending,
+    pin::pin,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -12,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use futures::FutureExt;
 use quorumlock::{Locker, PartitionGuard, Partitions, store::MemoryStore};
 use tokio::{
     sync::mpsc::unbounded_channel,
@@ -19,7 +21,7 @@ use tokio::{
 };
 
 use crate::{
-    fixture::{one_client, two_clients},
+    fixture::{DEFAULT_TTL, one_client, two_clients},
     logs::Logs,
     support::timing::{MINUTE, MS, SECS},
 };
@@ -160,6 +162,74 @@ async fn term_that_cannot_move_is_reported_once_and_another_moves_in_its_place()
     assert!(!stuck.lock().unwrap().as_ref().unwrap().is_lost());
     let [warning] = &logs.messages()[..] else { panic!("{:?}", logs.messages()) };
     assert!(warning.contains("blocked"), "{warning}");
+}
+
+/// The clone stands for work that does not yield, and whose task therefore cannot cancel it.
+#[tokio::test(start_paused = true)]
+async fn stop_is_requested_as_soon_as_the_lock_is_lost_or_the_future_is_dropped() {
+    for is_dropped in [false, true] {
+        let (cluster, locker) = one_client(1).await;
+        let (leak, mut clones) = unbounded_channel();
+        let work = async move |term, _| {
+            leak.send(term).unwrap();
+            pending::<Result<(), Infallible>>().await
+        };
+        let mut lead = Box::pin(locker.lead_partitions_until(
+            "orders",
+            Partitions::new(1),
+            pending::<()>(),
+            work,
+        ));
+        timeout(START_TIME, &mut lead).await.unwrap_err();
+        let clone = clones.try_recv().unwrap();
+        assert!(!clone.is_stop_requested());
+
+        // The term's task does not run between these steps and the assertion.
+        if is_dropped {
+            drop(lead);
+        } else {
+            cluster.freeze(0);
+            pin!(tokio::time::advance(2 * DEFAULT_TTL)).now_or_never();
+        }
+        assert!(clone.is_stop_requested());
+        assert!(clone.stop_requested().now_or_never().is_some());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn term_that_outlasts_its_lock_does_not_count_towards_the_share() {
+    let logs = Logs::default();
+    let _capture = logs.capture_warnings();
+    let (_cluster, first, second) = two_clients(1).await;
+    let (leak, mut clones) = unbounded_channel();
+    spawn_replica(&first, Partitions::new(2), async move |term, partition| {
+        leak.send((partition, Arc::downgrade(&term))).unwrap();
+        idle(term, partition).await
+    });
+    spawn_replica(&second, Partitions::new(2), idle);
+    let (partition, term) = clones.recv().await.unwrap();
+    let _blocked = term.upgrade().unwrap();
+
+    let lock = format!("orders#partition-{partition}");
+    second.revoke(&lock, &second.holder(&lock).await.unwrap().unwrap()).await.unwrap();
+    sleep(5 * MINUTE).await;
+    assert_eq!(held_partitions(&first).await, 2);
+    assert!(!logs.messages().concat().contains("keeps its lock"), "{:?}", logs.messages());
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_that_cannot_start_is_reported() {
+    let logs = Logs::default();
+    let _capture = logs.capture_warnings();
+    let (_cluster, locker) = one_client(1).await;
+
+    // The future is not polled again, as if its task were blocked.
+    let mut lead =
+        Box::pin(locker.lead_partitions_until("orders", Partitions::new(1), pending::<()>(), idle));
+    timeout(SECS(1), &mut lead).await.unwrap_err();
+    sleep(MINUTE).await;
+    let [warning] = &logs.messages()[..] else { panic!("{:?}", logs.messages()) };
+    assert!(warning.contains("has not started"), "{warning}");
 }
 
 async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {

@@ -4,7 +4,6 @@ mod replica;
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    error::Error,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -16,7 +15,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use self::replica::{PARTITIONS, replica};
+use self::replica::{Outcome, PARTITIONS, replica};
 use crate::{
     fixture::connect,
     logs::Logs,
@@ -72,7 +71,7 @@ impl Journal {
 
 struct Replica {
     sigterm: CancellationToken,
-    task: JoinHandle<Result<(), Box<dyn Error + Send + Sync>>>,
+    task: JoinHandle<Outcome>,
 }
 
 impl Replica {

@@ -7,8 +7,12 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use quorumlock::{LeadError, Locker, PartitionGuard, Partitions, RunError, Schedule};
-use tokio::sync::Mutex;
+use quorumlock::{Locker, PartitionGuard, Partitions, RunError, Schedule};
+use tokio::{
+    sync::Mutex,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 use tokio_util::sync::CancellationToken;
 
 use super::Journal;
@@ -17,28 +21,28 @@ pub(super) const PARTITIONS: usize = 12;
 const JOB_PERIOD: Duration = Duration::from_secs(10);
 const JOB_TIME: Duration = Duration::from_secs(8);
 const STEP_TIME: Duration = Duration::from_millis(1_700);
+const IDLE_TIME: Duration = Duration::from_millis(400);
 const REQUEST_TIME: Duration = Duration::from_millis(900);
 
-pub(super) async fn replica(
-    locker: Locker,
-    journal: Journal,
-    stop: CancellationToken,
-) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let result = tokio::try_join!(
-        async { Ok(serve_requests(&locker, &journal, &stop).await?) },
-        async { Ok(consume(&locker, journal.clone(), &stop).await?) },
-        async { Ok(export(&locker, &journal, &stop).await?) },
-        async { Ok(relay(&locker, &journal, &stop).await?) },
-    );
+pub(super) type Outcome = Result<(), Box<dyn Error + Send + Sync>>;
+
+pub(super) async fn replica(locker: Locker, journal: Journal, stop: CancellationToken) -> Outcome {
+    let mut parts = JoinSet::new();
+    parts.spawn(serve_requests(locker.clone(), journal.clone(), stop.clone()));
+    parts.spawn(partitions(locker.clone(), journal.clone(), stop.clone()));
+    parts.spawn(job(locker.clone(), journal.clone(), stop.clone()));
+    parts.spawn(leader(locker.clone(), journal, stop.clone()));
+
+    let mut outcome = Ok(());
+    while let Some(ended) = parts.join_next().await {
+        stop.cancel();
+        outcome = outcome.and(ended.unwrap_or_else(|panic| Err(panic.into())));
+    }
     locker.shutdown().await;
-    result.map(drop)
+    outcome
 }
 
-async fn serve_requests(
-    locker: &Locker,
-    journal: &Journal,
-    stop: &CancellationToken,
-) -> Result<(), RunError> {
+async fn serve_requests(locker: Locker, journal: Journal, stop: CancellationToken) -> Outcome {
     while !stop.is_cancelled() {
         let request = async |_: &_| {
             journal.work("request", None, REQUEST_TIME).await;
@@ -49,11 +53,7 @@ async fn serve_requests(
     Ok(())
 }
 
-async fn consume(
-    locker: &Locker,
-    journal: Journal,
-    stop: &CancellationToken,
-) -> Result<(), LeadError> {
+async fn partitions(locker: Locker, journal: Journal, stop: CancellationToken) -> Outcome {
     let work = async move |term: Arc<PartitionGuard>, partition: usize| {
         // Batches take from 1 s to 15 s, so that the slowest term must not hold up the others.
         let batch_time = Duration::from_millis(1_000 + 1_270 * u64::try_from(partition).unwrap());
@@ -62,16 +62,12 @@ async fn consume(
         }
         Ok::<_, Infallible>(())
     };
-    locker
+    Ok(locker
         .lead_partitions_until("orders", Partitions::new(PARTITIONS), stop.cancelled(), work)
-        .await
+        .await?)
 }
 
-async fn export(
-    locker: &Locker,
-    journal: &Journal,
-    stop: &CancellationToken,
-) -> Result<(), LeadError> {
+async fn job(locker: Locker, journal: Journal, stop: CancellationToken) -> Outcome {
     let job = async |_: &_, at: SystemTime| {
         let occurrence = at.duration_since(UNIX_EPOCH).unwrap().as_secs() / JOB_PERIOD.as_secs();
         journal.work("job", Some(occurrence), JOB_TIME).await;
@@ -80,20 +76,21 @@ async fn export(
     Ok(locker.schedule_until("export", Schedule::every(JOB_PERIOD), stop.cancelled(), job).await?)
 }
 
-async fn relay(
-    locker: &Locker,
-    journal: &Journal,
-    stop: &CancellationToken,
-) -> Result<(), LeadError> {
+async fn leader(locker: Locker, journal: Journal, stop: CancellationToken) -> Outcome {
     let step = Mutex::new(());
-    let leader = locker.lead_with("outbox-relay", async |_| {
+    let leading = locker.lead_with("outbox-relay", async |_| {
         loop {
+            sleep(IDLE_TIME).await;
             let _step = step.lock().await;
             journal.work("leader", None, STEP_TIME).await;
         }
     });
+    let drained = async {
+        stop.cancelled().await;
+        timeout(Duration::from_secs(25), step.lock()).await
+    };
     tokio::select! {
-        result = leader => result,
-        _ = async { stop.cancelled().await; step.lock().await } => Ok(()),
+        result = leading => Ok(result?),
+        in_time = drained => Ok(in_time.map(drop)?),
     }
 }

@@ -118,6 +118,25 @@ struct Unlogged {
     lock: Box<str>,
 }
 
+/// Counts as work that a loss would cancel, until it is dropped while the lock is held.
+pub(crate) struct Worker<'a, L: Expiring + ?Sized>(&'a L);
+
+impl<'a, L: Expiring + ?Sized> Worker<'a, L> {
+    pub(crate) fn new(lease: &'a L) -> Self {
+        lease.loss().add_worker();
+        Self(lease)
+    }
+}
+
+impl<L: Expiring + ?Sized> Drop for Worker<'_, L> {
+    fn drop(&mut self) {
+        if !self.0.remaining().is_zero() {
+            let mut state = self.0.loss().state();
+            state.workers = state.workers.saturating_sub(1);
+        }
+    }
+}
+
 impl State {
     fn has_stepped_down(&self) -> bool {
         self.role == Role::Leader && matches!(self.lost, Some(Reason::ShutDown))
@@ -261,12 +280,6 @@ impl LossSignal {
     pub(crate) fn add_worker(&self) {
         let mut state = self.state();
         state.workers = state.workers.saturating_add(1);
-    }
-
-    /// Records that such work has finished under the lock.
-    pub(crate) fn remove_worker(&self) {
-        let mut state = self.state();
-        state.workers = state.workers.saturating_sub(1);
     }
 
     pub(crate) fn is_planned(&self) -> bool {

@@ -65,6 +65,32 @@ async fn etcd_client_follows_its_files() {
     files.assert_client_follows(Locker::builder().urls(&url).tls(options(&files)), reload).await;
 }
 
+#[cfg(feature = "etcd")]
+#[tokio::test]
+#[ignore = "slow"]
+async fn etcd_client_closes_a_stalled_handshake() {
+    use tokio::{io::AsyncReadExt, net::TcpListener, time::timeout};
+
+    let files = Certificates::generate();
+    let member = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("etcds://{}", member.local_addr().unwrap());
+    let locker = Locker::builder().urls(&url).tls(options(&files)).connect_lazy().unwrap();
+
+    let closed = async {
+        let (mut connection, _) = member.accept().await.unwrap();
+        connection.read_to_end(&mut Vec::new()).await.ok();
+    };
+    let retrying = async {
+        loop {
+            locker.acquire("orders").await.unwrap_err();
+        }
+    };
+    tokio::select! {
+        closed = timeout(LIMIT, closed) => closed.unwrap(),
+        () = retrying => {}
+    }
+}
+
 #[cfg(feature = "postgres")]
 #[tokio::test(flavor = "multi_thread")]
 async fn postgres_client_follows_its_files() {

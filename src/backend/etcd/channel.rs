@@ -10,7 +10,7 @@ use std::{mem, sync::Arc};
 
 use etcd_client::{BalancedChannelBuilder, Channel};
 use http_body_util::BodyExt;
-use tokio::sync::mpsc::{self, Receiver, Sender};
+use tokio::sync::mpsc::Sender;
 use tonic::{
     body::Body,
     codegen::http::Request,
@@ -19,7 +19,6 @@ use tonic::{
 use tower::{BoxError, ServiceExt, service_fn, util::BoxCloneSyncService};
 
 use super::anonymous;
-use crate::runtime::Mutex;
 
 const KEEP_ALIVE_PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
@@ -30,32 +29,19 @@ pub(super) struct ChannelBuilder {
     pub(super) tls: Option<crate::types::tls::files::LiveConfig>,
 }
 
-/// The member's connection, which is replaced whenever the client adds its endpoint again.
-struct Connection {
-    builder: ChannelBuilder,
-    changes: Receiver<Change<Uri, Endpoint>>,
-    channel: Option<transport::Channel>,
-}
-
-impl Connection {
-    fn current(&mut self) -> Option<transport::Channel> {
-        while let Ok(change) = self.changes.try_recv() {
-            if let Change::Insert(_, endpoint) = change {
-                self.channel = Some(self.builder.connect_lazy(endpoint));
-            }
-        }
-        self.channel.clone()
-    }
-}
+/// Returns the member's channel, which is replaced whenever the client adds its endpoint again.
+type CurrentChannel = Arc<dyn Fn() -> Option<transport::Channel> + Send + Sync>;
 
 impl ChannelBuilder {
-    #[allow(clippy::unused_self, clippy::needless_pass_by_value, reason = "needed for TLS")]
-    fn connect_lazy(&self, endpoint: Endpoint) -> transport::Channel {
+    #[allow(clippy::unused_self, reason = "needed for TLS")]
+    fn build(self, buffer_size: usize) -> (CurrentChannel, Sender<Change<Uri, Endpoint>>) {
         #[cfg(feature = "rustls")]
-        if let Some(config) = &self.tls {
-            return super::tls::channel(endpoint, config.clone());
+        if let Some(config) = self.tls {
+            let (current, endpoints) = super::tls::channel(config, buffer_size);
+            return (Arc::new(current), endpoints);
         }
-        endpoint.connect_lazy()
+        let (channel, endpoints) = transport::Channel::balance_channel(buffer_size);
+        (Arc::new(move || Some(channel.clone())), endpoints)
     }
 }
 
@@ -66,14 +52,13 @@ impl BalancedChannelBuilder for ChannelBuilder {
         self,
         buffer_size: usize,
     ) -> Result<(Channel, Sender<Change<Uri, Endpoint>>), Self::Error> {
-        let (endpoints, changes) = mpsc::channel(buffer_size);
-        let connection = Arc::new(Mutex::new(Connection { builder: self, changes, channel: None }));
+        let (current, endpoints) = self.build(buffer_size);
         let service = service_fn(move |mut request: Request<Body>| {
             let is_keep_alive = request.uri().path() == KEEP_ALIVE_PATH;
             let is_login = request.uri().path() == anonymous::LOGIN_PATH;
             let is_anonymous = anonymous::strip_empty_token(&mut request);
 
-            let channel = connection.lock().current();
+            let channel = current();
             async move {
                 let mut response = channel.ok_or("no endpoint")?.oneshot(request).await?;
                 if is_login {

@@ -13,12 +13,13 @@ mod process;
 mod run;
 mod admin;
 
-use std::process::ExitCode;
+use std::{panic::resume_unwind, process::ExitCode};
 
 use clap::{
     Parser,
     error::{ContextKind, ContextValue},
 };
+use tokio::task::LocalSet;
 
 use crate::{
     admin::{admit, doctor, jobs, reset, verify, who},
@@ -85,11 +86,15 @@ fn escape_arguments(mut error: clap::Error) -> clap::Error {
 fn act(arguments: Arguments) -> Result<End, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::new(End::Usage, &error))?;
-    let end = runtime.block_on(async {
+    // Only the calls of a task share an administrative connection.
+    let tasks = LocalSet::new();
+    let task = tasks.spawn_local(async {
         let end = dispatch(arguments).await;
         close_connections().await;
         end
     });
+    let end =
+        tasks.block_on(&runtime, task).unwrap_or_else(|error| resume_unwind(error.into_panic()));
 
     // Dropping the runtime would wait for a driver's DNS lookup, which cannot be cancelled.
     runtime.shutdown_background();

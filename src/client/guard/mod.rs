@@ -168,7 +168,12 @@ impl LockGuard {
     ///
     /// Cancel safe.
     pub async fn lost(&self) {
+        let _worker = self.worker();
         boxed_sync(loss::lost(&*self.lease)).await;
+    }
+
+    pub(super) fn worker(&self) -> loss::Worker<'_, dyn Lease> {
+        loss::Worker::new(&*self.lease)
     }
 
     /// Returns a token that is cancelled when this guard is released, dropped or detached, or when

@@ -129,16 +129,13 @@ impl LockGuard {
     /// ```
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, RunError> {
         let lease = self.lease();
-        lease.loss().add_worker();
+        let _worker = self.worker();
         let enter = || Scope::enter([lease.loss()]);
         let output =
             Box::pin(until_lost(enter, || self.is_lost(), lost(&*lease), pin!(work))).await;
         match output {
             // The last poll may have blocked beyond the validity.
-            Some(output) if !self.is_lost() => {
-                lease.loss().remove_worker();
-                Ok(output)
-            }
+            Some(output) if !self.is_lost() => Ok(output),
             _ => Err(RunError::Lost),
         }
     }

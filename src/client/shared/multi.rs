@@ -84,14 +84,11 @@ impl<G: Borrow<LockGuard> + Into<LockGuard>> AllGuard<G> {
     ///
     /// Dropping the future cancels `work`. The locks stay held.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, RunError> {
-        self.losses().for_each(LossSignal::add_worker);
+        let _workers: Vec<_> = self.guards.iter().map(|guard| guard.borrow().worker()).collect();
         let enter = || Scope::enter(self.losses());
         let output = Box::pin(until_lost(enter, || self.is_lost(), self.lost(), pin!(work))).await;
         match output {
-            Some(output) if !self.is_lost() => {
-                self.losses().for_each(LossSignal::remove_worker);
-                Ok(output)
-            }
+            Some(output) if !self.is_lost() => Ok(output),
             _ => Err(RunError::Lost),
         }
     }

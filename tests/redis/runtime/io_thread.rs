@@ -182,3 +182,21 @@ fn election_ends_with_its_runtime() {
     let ended = current_thread().block_on(election.changed(None));
     assert_eq!(ended, Err(AcquireError::RuntimeEnded.into()));
 }
+
+#[test]
+fn revocation_does_not_depend_on_the_runtime_of_an_earlier_one() {
+    let server = Server::start();
+    let main = multi_thread(1);
+    let locker = main.block_on(builder(&server).ttl(LIMIT).connect()).unwrap();
+
+    let callers = [current_thread(), current_thread()];
+    for (caller, name) in callers.iter().zip(["a", "b"]) {
+        let locker = locker.clone();
+        let task = caller.spawn(async move {
+            let _guard = locker.acquire(name).await.unwrap();
+            let holder = locker.holder(name).await.unwrap().unwrap();
+            locker.revoke(name, &holder).await.unwrap().done()
+        });
+        assert_eq!(caller.block_on(task).unwrap(), 1);
+    }
+}

@@ -1,11 +1,14 @@
-//! Shares one connection among the administrative writes of a burst, such as a thousand revocations.
+//! Shares one connection among the administrative writes of one task, such as a thousand revocations.
+//!
+//! A connection only works while the runtime that opened it runs. Other tasks may be on another
+//! runtime, and so may the calls of `block_on`, so they do not share it.
 
 use std::{
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use tokio::{runtime::Handle, sync::OnceCell, time::sleep};
+use tokio::{runtime::Handle, sync::OnceCell, task, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{commands::Commands, connection::RedisLink};
@@ -26,6 +29,7 @@ pub(super) struct RecentConnection(Mutex<Option<Recent>>);
 struct Recent {
     connection: Weak<Shared>,
     until: Moment,
+    task: task::Id,
     /// Keeps the connection open between two writes.
     _linger: AbortOnDropHandle<()>,
 }
@@ -44,8 +48,10 @@ impl Recent {
 
 impl RecentConnection {
     pub(super) fn get(&self) -> Arc<Shared> {
+        let Some(task) = task::try_id() else { return Arc::default() };
         let mut recent = self.0.lock();
-        if let Some(connection) = recent.as_ref().and_then(Recent::reusable) {
+        let own = recent.as_ref().filter(|recent| recent.task == task);
+        if let Some(connection) = own.and_then(Recent::reusable) {
             return connection;
         }
 
@@ -58,6 +64,7 @@ impl RecentConnection {
         *recent = Some(Recent {
             connection: Arc::downgrade(&connection),
             until: Clock::System.now().plus(REUSE_FOR),
+            task,
             _linger: AbortOnDropHandle::new(linger),
         });
         connection

@@ -57,7 +57,7 @@ pub(crate) async fn revoke(fleet: &Fleet, selection: Selection) -> Result<End, F
     }
 
     if let Some(longest) = pending.iter().map(|revocation| revocation.expires).max() {
-        note(&format!("waiting about {:.0} s for the expiry", longest.as_secs_f64().ceil()));
+        note(&format!("waiting for the expiry, in {:.0} s or more", longest.as_secs_f64().ceil()));
         note(
             "a scheduled job is retried after a revocation; to stop it, run `quorumlock jobs pause NAME`",
         );

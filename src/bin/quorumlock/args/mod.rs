@@ -64,8 +64,9 @@ pub(crate) enum Action {
     ///
     /// Lists the selected locks once, prompts for confirmation, and acts only on those acquisitions.
     /// Each holder's next renewal fails, and its lock stays blocked until it would have expired. The
-    /// command waits for that, which takes about one TTL. The commands of run, lead and cron are
-    /// terminated in time. In other programs, blocking code and work that only holds a guard continue.
+    /// command waits for that, which takes up to one TTL, or one and a half on etcd. The commands of
+    /// run, lead and cron are terminated in time. In other programs, blocking code and work that only
+    /// holds a guard continue.
     /// A scheduled job is retried, unless you pause it with "quorumlock jobs pause".
     ///
     /// Exits with status 1 if no selected lock is held, 64 for a detached lock, which only

@@ -114,9 +114,25 @@ impl PendingReleases {
             return;
         }
         self.unsent.insert((release.key().clone(), owner));
-        let entry = PendingRelease { release, reply_to, progress: Progress::Unsent, missed: false };
-        self.entries.insert(owner, entry);
         self.to_send.push_back(owner);
+        self.add(release, reply_to, Progress::Unsent);
+    }
+
+    /// Like [`insert`](Self::insert) followed by [`take_ahead`](Self::take_ahead), without queueing
+    /// a new release in between.
+    pub(super) fn insert_ahead(&mut self, release: Release, reply_to: Option<ReplyTo>) -> bool {
+        let owner = release.ended.owner();
+        if self.get(owner).is_some() {
+            self.insert(release, reply_to);
+            return self.take_ahead(owner);
+        }
+        self.add(release, reply_to, Progress::SentAhead);
+        true
+    }
+
+    fn add(&mut self, release: Release, reply_to: Option<ReplyTo>, progress: Progress) {
+        let owner = release.ended.owner();
+        self.entries.insert(owner, PendingRelease { release, reply_to, progress, missed: false });
         self.count.store(self.entries.len(), Ordering::Relaxed);
     }
 

@@ -16,7 +16,7 @@ impl<N: Node> Worker<N> {
 
     pub(super) fn retry_deferred(&mut self) {
         for request in std::mem::take(&mut self.deferred) {
-            self.request(request);
+            self.request(Box::new(request));
         }
     }
 

@@ -18,7 +18,7 @@ use crate::{
 
 impl<N: Node> Worker<N> {
     /// Updates the node's state from the outcome, and then repeats or finishes the request.
-    pub(super) fn request_completed(&mut self, request: LockRequest, reply: Reply) {
+    pub(super) fn request_completed(&mut self, mut request: Box<LockRequest>, reply: Reply) {
         let outcome = reply.outcome();
         let has_writability_changed = self.writability.answered(request.operation(), outcome);
         if has_writability_changed {
@@ -38,7 +38,8 @@ impl<N: Node> Worker<N> {
                 return self.request(request);
             }
             if self.may_retry_disconnected(&request, failure) {
-                return self.request(LockRequest { may_have_run: true, ..request });
+                request.may_have_run = true;
+                return self.request(request);
             }
         }
 
@@ -47,7 +48,7 @@ impl<N: Node> Worker<N> {
         if let Connection::Open { link, .. } = &self.connection {
             if *outcome == Ok(Answer::Missing) && self.needs_recheck(&request) {
                 self.admission.inspect(link, REPLY_TIMEOUT);
-                let request = LockRequest { is_rechecked: true, ..request };
+                let request = LockRequest { is_rechecked: true, ..*request };
                 return self.defer(request, "the key is missing, and the marker is unknown");
             }
         }
@@ -57,7 +58,7 @@ impl<N: Node> Worker<N> {
             let lock = request.key();
             tracing::debug!(node = %self.node.name(), lock, "reclaiming a key on a quarantined node");
             // `request` remains the renewal, so a retry only refills if `reclaim` allows it again.
-            return self.send(Call::LockRequest(request.into()), refill);
+            return self.send(Call::LockRequest(request), refill);
         }
 
         self.finish_request(request, reply);
@@ -131,7 +132,7 @@ impl<N: Node> Worker<N> {
     }
 
     /// Records and delivers the final outcome of a request.
-    fn finish_request(&mut self, request: LockRequest, mut reply: Reply) {
+    fn finish_request(&mut self, request: Box<LockRequest>, mut reply: Reply) {
         if let Err(NodeFailure::Timeout { .. }) = reply.outcome() {
             // Report the timeout that the caller configured.
             reply = reply.fail(NodeFailure::Timeout { after: request.timeout });
@@ -163,7 +164,7 @@ impl<N: Node> Worker<N> {
         } else if self.is_recently_confirmed(request.operation()) {
             request.answer(reply.confirmed(Ok(())));
         } else {
-            let LockRequest { deadline, timeout, .. } = request;
+            let LockRequest { deadline, timeout, .. } = *request;
             self.confirmations.deliver(&self.connection, deadline, timeout, |confirmed| {
                 request.answer(reply.confirmed(confirmed));
             });

@@ -30,10 +30,13 @@ impl<N: Node> Worker<N> {
         self.admission.gate.released(&release.ended);
 
         // A caller's timeout leaves no time for the window to grow.
-        let is_awaited = release.is_awaited;
-        self.pending_releases.insert(release, reply_to);
-        if is_awaited && self.calls.releases() < self.max_releases() {
-            self.send_ahead(owner);
+        let goes_ahead = release.is_awaited
+            && self.calls.releases() < self.max_releases()
+            && self.may_send_ahead();
+        if !goes_ahead {
+            self.pending_releases.insert(release, reply_to);
+        } else if self.pending_releases.insert_ahead(release, reply_to) {
+            self.send_release(owner);
         }
         self.send_releases();
         if let Some(unavailable) = self.connection.unavailable() {
@@ -60,16 +63,15 @@ impl<N: Node> Worker<N> {
     /// Sends the queued releases of one lock, whatever the limits.
     pub(super) fn send_releases_of(&mut self, key: &Key) {
         for owner in self.pending_releases.unsent_owners(key) {
-            self.send_ahead(owner);
+            if self.may_send_ahead() && self.pending_releases.take_ahead(owner) {
+                self.send_release(owner);
+            }
         }
     }
 
-    /// Sends a release before its turn, unless the node is unavailable or has missed releases.
-    fn send_ahead(&mut self, owner: OwnerId) {
-        let may_send = self.connection.unavailable().is_none() && self.pending_releases.caught_up();
-        if may_send && self.pending_releases.take_ahead(owner) {
-            self.send_release(owner);
-        }
+    /// A release may go before its turn, unless the node is unavailable or has missed releases.
+    fn may_send_ahead(&self) -> bool {
+        self.connection.unavailable().is_none() && self.pending_releases.caught_up()
     }
 
     fn has_room_for_release(&self) -> bool {

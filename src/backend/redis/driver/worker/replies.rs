@@ -47,7 +47,7 @@ impl<N: Node> Worker<N> {
         //    the old connection open for late replies to renewals.
         let timed_out = matches!(reply.outcome(), Err(NodeFailure::Timeout { .. }));
         match call {
-            Call::LockRequest(request) => self.request_completed(*request, reply),
+            Call::LockRequest(request) => self.request_completed(request, reply),
             Call::Release { owner, limits } => {
                 self.adapt_release_window(owner, limits);
                 self.release_answered(owner, reply.into_outcome());
@@ -72,7 +72,7 @@ impl<N: Node> Worker<N> {
             Call::LockRequest(request) if self.is_superseded(&request) => {
                 request.fail(LockRequest::CANCELLED);
             }
-            Call::LockRequest(request) => self.request(*request),
+            Call::LockRequest(request) => self.request(request),
             Call::Release { owner, .. } => self.send_release(owner),
             Call::Probe { .. } => self.send_probe(),
         }

@@ -192,7 +192,7 @@ stage_models() {
 stage_benchmarks() {
     local suite=(--manifest-path benches/suite/Cargo.toml --target-dir target --features etcd)
     step cargo run "${suite[@]}" -- --smoke
-    step cargo test "${suite[@]}" --bench operations
+    step cargo test "${suite[@]}" --bins --bench operations
 }
 
 stage_mutants() {

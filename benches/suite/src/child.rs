@@ -6,6 +6,7 @@
 use std::{
     env,
     io::{self, BufRead, BufReader, Lines, Write},
+    path::PathBuf,
     process::{Child, ChildStdout, Command, Stdio},
 };
 
@@ -22,7 +23,12 @@ pub struct Running {
 
 impl Running {
     pub fn start(arguments: &[&str]) -> Self {
-        Self::start_with(mortal_command(env::current_exe().expect("this program")), arguments)
+        Self::start_program(env::current_exe().expect("this program"), arguments)
+    }
+
+    /// Like `start`, with another build of this program.
+    pub fn start_program(program: PathBuf, arguments: &[&str]) -> Self {
+        Self::start_with(mortal_command(program), arguments)
     }
 
     /// Like `start`, with a command that runs this program under a tool.

@@ -10,6 +10,9 @@ use crate::quiet::Gauge;
 pub const OURS: &str = "quorumlock";
 pub const ETCD_SERVICE: &str = "etcd's lock service";
 
+/// A result is noisy if its largest sample exceeds its smallest by this factor.
+pub const NOISY: f64 = 2.0;
+
 /// The name and unit of a measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Metric {
@@ -49,19 +52,14 @@ pub struct Spread {
     pub high: f64,
 }
 
-impl Spread {
-    /// Returns `true` if the range of a ratio, rounded as it is printed, includes 1.
-    pub fn is_tie(self) -> bool {
-        (self.low * 100.0).round() <= 100.0 && (self.high * 100.0).round() >= 100.0
-    }
-}
-
-/// Formats a ratio with its range.
+/// Formats a median with its range. A noisy result has no meaningful median, and shows only its range.
 impl fmt::Display for Spread {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [low, median, high] = [self.low, self.median, self.high].map(|n| with_unit(n, ""));
-        let tie = if self.is_tie() { ", tie" } else { "" };
-        write!(f, "{median} ({low}\u{a0}to\u{a0}{high}{tie})")
+        if self.high > NOISY * self.low {
+            return write!(f, "{low}–{high}");
+        }
+        write!(f, "{median}\u{a0}({low}–{high})")
     }
 }
 
@@ -85,7 +83,8 @@ impl Dataset {
         }
     }
 
-    fn append(&mut self, figure: Figure) {
+    /// Adds the samples of a figure to any earlier ones.
+    pub fn append(&mut self, figure: Figure) {
         match self.position(&figure.scenario, &figure.setting, &figure.metric, &figure.subject) {
             Some(at) => self.figures[at].samples.extend(figure.samples),
             None => self.figures.push(figure),

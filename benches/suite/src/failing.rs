@@ -1,4 +1,7 @@
 //! Compares a healthy fleet with one in which one or two of five masters fail.
+//!
+//! The round trip is 1 ms. On loopback, a failed master would make pairs faster, because it no longer
+//! competes for the CPU.
 
 use std::time::{Duration, Instant};
 
@@ -6,10 +9,11 @@ use tokio::{runtime::Runtime, time::timeout};
 
 use crate::{
     dataset::{Dataset, Metric, quantile},
+    delay::Network,
     locker::{AnyLocker, Kind, TTL},
     measure::{FAILED, P50, P99, Pairs, Worker, micros},
     plan::{Plan, runtime},
-    support::{Fleet, Proxy, Server},
+    support::Server,
 };
 
 pub const NAME: &str = "failing";
@@ -19,8 +23,8 @@ pub const P99_OVER_HEALTHY: Metric = Metric::new("p99 relative to healthy", "");
 
 const KINDS: [Kind; 3] = [Kind::Ours, Kind::Rslock, Kind::Distributed];
 const MASTERS: usize = 5;
-/// The round-trip latency that a slow master adds.
-const SLOW: Duration = Duration::from_millis(20);
+/// The round-trip time of a slow master, in milliseconds.
+const SLOW: u64 = 20;
 /// The number of acquire/release pairs to run before switching fleets.
 const BURST: usize = 16;
 
@@ -45,47 +49,29 @@ impl Fault {
     }
 }
 
-/// A fleet whose fault is injected by [`break_down`](Self::break_down).
-struct Broken {
-    fault: Fault,
-    fleet: Fleet,
-    proxies: Vec<Proxy>,
-}
-
-impl Broken {
-    fn start(fault: Fault) -> Self {
-        let fleet = Fleet::start(MASTERS);
-        let slow = if let Fault::Slow(count) = fault { count } else { 0 };
-        let proxies = fleet.iter().take(slow).map(|server| Proxy::start(server.port())).collect();
-        Self { fault, fleet, proxies }
-    }
-
-    fn urls(&self) -> Vec<String> {
-        let direct = self.fleet.iter().skip(self.proxies.len()).map(Server::url);
-        self.proxies.iter().map(Proxy::url).chain(direct).collect()
-    }
-
-    fn break_down(&self) {
-        match self.fault {
-            Fault::Frozen(count) => self.fleet.iter().take(count).for_each(Server::freeze),
-            Fault::Dead(count) => self.fleet.iter().take(count).for_each(Server::kill),
-            // The proxy applies the delay in each direction.
-            Fault::Slow(_) => self.proxies.iter().for_each(|proxy| proxy.delay(SLOW / 2)),
-        }
-    }
-}
-
 pub fn run(plan: Plan, data: &mut Dataset) {
-    let (runtime, healthy) = (runtime(), Fleet::start(MASTERS));
+    let runtime = runtime();
+    let healthy = Network::start(&[1; MASTERS]);
     for fault in plan.settings(&FAULTS) {
         of_fault(plan, data, &runtime, &healthy, *fault);
     }
 }
 
-fn of_fault(plan: Plan, data: &mut Dataset, runtime: &Runtime, healthy: &Fleet, fault: Fault) {
-    let broken = Broken::start(fault);
+fn of_fault(plan: Plan, data: &mut Dataset, runtime: &Runtime, healthy: &Network, fault: Fault) {
+    let mut round_trips = [1; MASTERS];
+    if let Fault::Slow(count) = fault {
+        round_trips[..count].fill(SLOW);
+    }
+    let broken = Network::start(&round_trips);
+    healthy.calibrate();
+    broken.calibrate();
+
     let mut subjects = runtime.block_on(connect(healthy, &broken));
-    broken.break_down();
+    match fault {
+        Fault::Frozen(count) => broken.fleet.iter().take(count).for_each(Server::freeze),
+        Fault::Dead(count) => broken.fleet.iter().take(count).for_each(Server::kill),
+        Fault::Slow(_) => {}
+    }
     runtime.block_on(async {
         // Let clients detect the failure first, to measure only its steady-state cost.
         for (_, workers) in &mut subjects {
@@ -109,7 +95,7 @@ fn of_fault(plan: Plan, data: &mut Dataset, runtime: &Runtime, healthy: &Fleet, 
 }
 
 /// Connects two workers of each kind, one per fleet.
-async fn connect(healthy: &Fleet, broken: &Broken) -> Vec<(Kind, [Worker; 2])> {
+async fn connect(healthy: &Network, broken: &Network) -> Vec<(Kind, [Worker; 2])> {
     let mut subjects = Vec::new();
     for kind in KINDS {
         let worker = async |urls: Vec<String>| {

@@ -11,13 +11,12 @@ use crate::{
 pub const NAME: &str = "latency";
 pub const NODES: [usize; 3] = [1, 3, 5];
 
-const KINDS: [Kind; 6] =
-    [Kind::Ours, Kind::Acquire, Kind::OnRuntime, Kind::Rslock, Kind::Distributed, Kind::Floor];
+const KINDS: [Kind; 5] =
+    [Kind::Ours, Kind::Acquire, Kind::OnRuntime, Kind::Rslock, Kind::Distributed];
 
 pub fn run(plan: Plan, data: &mut Dataset) {
     let fleets: Vec<Fleet> = plan.settings(&NODES).iter().copied().map(Fleet::start).collect();
     for order in rounds(plan, &KINDS) {
-        // The fleets alternate too, because the report compares a quorum with a single node.
         for fleet in &fleets {
             let (row, load) = (setting(fleet.len(), 1), Load::one_task(fleet.len()));
             compare(plan, data, (NAME, &row), fleet, &fleet.urls(), load, &order);

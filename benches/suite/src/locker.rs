@@ -4,16 +4,17 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use distributed_lock_core::traits::{DistributedLock, LockHandle, LockProvider};
 use distributed_lock_redis::{RedisLockHandle, RedisLockProvider};
-use quorumlock::{LockGuard, LockOptions, Locker, LockerBuilder, RunError};
+use quorumlock::{FencedGuard, LockGuard, LockOptions, Locker, LockerBuilder, RunError};
 use rand::RngExt;
+use redis::aio::MultiplexedConnection;
 use rslock::LockManager;
+use tokio::task::yield_now;
 
 #[cfg(feature = "etcd")]
 use crate::baselines::etcd::Session;
 use crate::{
-    baselines::{floor::Floor, postgres::Baseline, sqlx::LeaseTable},
+    baselines::{postgres::Baseline, sqlx::LeaseTable},
     error::Failure,
-    plan::on_new_thread,
 };
 
 /// The default TTL for all scenarios.
@@ -32,9 +33,11 @@ pub enum Kind {
     Dropped,
     /// Like `Acquire`, on the caller's runtime instead of the I/O thread.
     OnRuntime,
-    /// The lower bound in [`Floor`], for one server.
-    Floor,
+    /// Like `Ours`, in the [previous release](crate::previous).
+    Previous,
     Rslock,
+    /// rslock, and an `INCR` on the first server for a token.
+    Counted,
     Distributed,
     #[cfg(feature = "etcd")]
     Etcd,
@@ -49,8 +52,8 @@ impl Kind {
         Self::Acquire,
         Self::Dropped,
         Self::OnRuntime,
-        Self::Floor,
         Self::Rslock,
+        Self::Counted,
         Self::Distributed,
         #[cfg(feature = "etcd")]
         Self::Etcd,
@@ -62,8 +65,9 @@ impl Kind {
             Self::Acquire => "quorumlock, acquire",
             Self::Dropped => "quorumlock, release_in_background",
             Self::OnRuntime => "quorumlock, runtime(handle)",
-            Self::Floor => "floor",
+            Self::Previous => "previous release",
             Self::Rslock => "rslock",
+            Self::Counted => "rslock with INCR",
             Self::Distributed => "distributed-lock-redis",
             #[cfg(feature = "etcd")]
             Self::Etcd => "etcd",
@@ -80,11 +84,10 @@ impl Kind {
     /// scripts.
     pub fn commands(self) -> &'static [&'static str] {
         match self {
-            Self::Ours | Self::Acquire | Self::Dropped | Self::OnRuntime => {
+            Self::Ours | Self::Acquire | Self::Dropped | Self::OnRuntime | Self::Previous => {
                 &["eval", "evalsha", "subscribe", "unsubscribe", "ping"]
             }
-            Self::Floor => &["evalsha"],
-            Self::Rslock => &["set", "eval", "evalsha"],
+            Self::Rslock | Self::Counted => &["set", "eval", "evalsha", "incr"],
             Self::Distributed => &["set", "eval"],
             #[cfg(feature = "etcd")]
             Self::Etcd | Self::OnEtcd => &[],
@@ -112,9 +115,9 @@ pub enum AnyLocker {
     Sql(Arc<Baseline>),
     /// Only runs uncontended pairs.
     Table(Arc<tokio::sync::Mutex<LeaseTable>>),
-    /// Only runs uncontended pairs.
-    Floor(Floor),
     Rslock(LockManager),
+    /// Only runs uncontended pairs.
+    Counted(LockManager, MultiplexedConnection),
     Distributed(Arc<RedisLockProvider>),
     #[cfg(feature = "etcd")]
     Etcd(Arc<Session>),
@@ -140,12 +143,13 @@ impl AnyLocker {
                 let options = LockOptions::new().release_in_background(true);
                 Self::Ours(open(kind, urls, ttl).await?.with_options(options))
             }
-            Kind::Floor => {
-                let [url] = urls else { return Err("the floor supports only one server".into()) };
-                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-                Self::Floor(Floor::connect(url, &on_new_thread(runtime)).await?)
-            }
+            Kind::Previous => return Err("the previous release is a separate program".into()),
             Kind::Rslock => Self::Rslock(LockManager::new(urls.to_vec())),
+            Kind::Counted => {
+                let client = redis::Client::open(urls[0].as_str())?;
+                let counter = client.get_multiplexed_async_connection().await?;
+                Self::Counted(LockManager::new(urls.to_vec()), counter)
+            }
             Kind::Distributed => {
                 let builder = RedisLockProvider::builder().urls(urls).expiry(ttl);
                 // Scale the peer's defaults, which assume a 30 s TTL.
@@ -180,14 +184,24 @@ impl AnyLocker {
         matches!(self, Self::Acquire(_) | Self::Sql(_) | Self::Table(_))
     }
 
-    /// Acquires and releases a lock, with no work in between.
+    /// Acquires and releases a lock, with one `.await` in between.
     pub async fn pair(&self, name: &str) -> Result<(), Failure> {
         match self {
             Self::Ours(locker) => Ok(run(locker, name).await?),
             Self::Sql(baseline) => baseline.pair(name).await,
             Self::Table(table) => table.lock().await.pair(name, TTL).await,
-            Self::Floor(floor) => floor.pair(name).await,
-            _ => self.release(self.acquire(name).await?).await,
+            Self::Counted(manager, counter) => {
+                let lock = manager.acquire_no_guard(name.as_bytes(), TTL).await?;
+                redis::cmd("INCR").arg("token").query_async::<u64>(&mut counter.clone()).await?;
+                yield_now().await;
+                lock.release().await;
+                Ok(())
+            }
+            _ => {
+                let held = self.acquire(name).await?;
+                yield_now().await;
+                self.release(held).await
+            }
         }
     }
 
@@ -208,8 +222,7 @@ impl AnyLocker {
                 let delay = rand::rng().random_range(Duration::ZERO..RETRY);
                 tokio::time::sleep(delay).await;
             },
-            Self::Table(_) => Err("a lease table cannot hold a lock".into()),
-            Self::Floor(_) => Err("the floor cannot hold a lock".into()),
+            Self::Table(_) | Self::Counted(..) => Err("this client only runs pairs".into()),
             Self::Sql(baseline) => {
                 baseline.acquire(resource).await?;
                 Ok(Held::Sql(resource.into()))
@@ -254,9 +267,13 @@ impl Held {
     }
 }
 
-/// Calls `run` with an empty closure.
+/// Calls `run` with a closure that awaits once, as real work does.
 pub async fn run(locker: &Locker, name: &str) -> Result<(), RunError> {
-    locker.run(name, async |_| Ok(())).await
+    let work = async |_: &FencedGuard| {
+        yield_now().await;
+        Ok(())
+    };
+    locker.run(name, work).await
 }
 
 /// Configures this library to skip the startup quarantine of empty Redis servers.

@@ -2,6 +2,8 @@
 
 use std::{fs, process::Command, thread};
 
+use crate::{child::Running, previous};
+
 /// Describes the CPU, memory and kernel.
 pub fn describe() -> String {
     let cores = thread::available_parallelism().map_or(0, usize::from);
@@ -24,9 +26,13 @@ pub fn versions() -> Vec<String> {
     let server = output(server.to_str().unwrap_or("redis-server"), "--version");
     let server = server.split(' ').find_map(|word| word.strip_prefix("v=").map(str::to_owned));
     let mut versions = vec![
-        format!("quorumlock {}", locked("quorumlock")),
+        format!("quorumlock {} at commit {}", locked("quorumlock"), commit()),
         format!("Redis {}, persistence disabled", server.unwrap_or_else(|| "unknown".to_owned())),
     ];
+    if let Some(program) = previous::program() {
+        let version = Running::start_program(program, &["version"]).line();
+        versions.insert(1, format!("the previous release {version}"));
+    }
     let libraries = ["fred", "rslock", "redis", "distributed-lock-redis", "sqlx", "tokio"];
     versions.extend(libraries.iter().map(|name| format!("{name} {}", locked(name))));
     if let Some(postgres) = crate::postgres::server::binary() {
@@ -47,8 +53,23 @@ pub fn versions() -> Vec<String> {
     versions
 }
 
+/// Returns the last commit that changed the library or this suite.
+fn commit() -> String {
+    let git = |arguments: &[&str]| {
+        let mut git = Command::new("git");
+        git.current_dir(env!("CARGO_MANIFEST_DIR")).args(arguments);
+        let output = git.args(["--", ".", "../../src", "../../Cargo.toml"]).output();
+        output
+            .map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+            .unwrap_or_default()
+    };
+    let changes =
+        if git(&["status", "--short"]).is_empty() { "" } else { " with uncommitted changes" };
+    format!("`{}`{changes}", git(&["log", "-1", "--format=%h"]))
+}
+
 /// Returns the versions of the named crate in `Cargo.lock`.
-fn locked(name: &str) -> String {
+pub fn locked(name: &str) -> String {
     let lock = include_str!("../Cargo.lock");
     let packages = lock
         .split("[[package]]")

@@ -9,7 +9,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     path::PathBuf,
     process::ExitCode,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 mod baselines;
@@ -27,15 +27,18 @@ mod etcd;
 mod error;
 mod eviction;
 mod failing;
+mod faults;
 mod held_locks;
 mod latency;
 mod locker;
 mod machine;
 mod measure;
 mod memory;
+mod network;
 mod overload;
 mod plan;
 mod postgres;
+mod previous;
 mod profile;
 mod quiet;
 mod renewals;
@@ -49,8 +52,6 @@ mod targets;
 mod timeline;
 mod uncontended;
 mod wide_area;
-mod zones;
-mod zones_load;
 
 use dataset::Dataset;
 use error::Failure;
@@ -58,16 +59,13 @@ use plan::Plan;
 use results::Run;
 use test_support as support;
 
-/// The extra time that a full run may spend avoiding background load.
-const RETRY_BUDGET: Duration = Duration::from_secs(20);
-
 const USAGE: &str = "Usage: benches/run [--quick | --smoke] [--update] [--out DIR] [SCENARIO…]";
 
 type Scenario = fn(Plan, &mut Dataset);
 
 const SCENARIOS: &[(&str, Scenario)] = &[
-    (zones::NAME, zones::run),
-    (zones_load::NAME, zones_load::run),
+    (network::NAME, network::run),
+    (faults::NAME, faults::run),
     (uncontended::NAME, uncontended::run),
     (latency::NAME, latency::run),
     (counts::NAME, counts::run),
@@ -100,6 +98,8 @@ fn main() -> ExitCode {
         [child::ARGUMENT, counts::client::MODE, ref rest @ ..] => counts::client::run(rest),
         [child::ARGUMENT, counts::quorum::MODE, ref rest @ ..] => counts::quorum::run(rest),
         [child::ARGUMENT, held_locks::client::MODE, ref rest @ ..] => held_locks::client::run(rest),
+        [child::ARGUMENT, "trial", ref rest @ ..] => faults::child_trial(rest),
+        [child::ARGUMENT, "version"] => println!("{}", machine::locked("quorumlock")),
         [child::ARGUMENT, "permits", ref rest @ ..] => shared::child_permits(rest),
         [child::ARGUMENT, "hold", ref rest @ ..] => renewals::child_holds(rest),
         [child::ARGUMENT, "wait", ref rest @ ..] => renewals::child_waits(rest),
@@ -125,7 +125,7 @@ struct Arguments {
     scenarios: Vec<(&'static str, Scenario)>,
     /// The output directory for the report.
     out: Option<PathBuf>,
-    /// Whether to start from the results saved in `out`.
+    /// Whether to add to the results saved in `out`.
     is_update: bool,
 }
 
@@ -167,9 +167,14 @@ impl Arguments {
             Some(out) if self.is_update => results::load(out)?,
             _ => Vec::new(),
         };
+        let environment = results::environment(self.plan);
+        if !self.scenarios.is_empty() && runs.iter().any(|run| run.environment != environment) {
+            return Err("the saved results come from another commit or machine; run all scenarios without --update".into());
+        }
+
         let mut failed = Vec::new();
         let mut data = Dataset::default();
-        data.gauge.patience = self.plan.pick(RETRY_BUDGET, Duration::ZERO);
+        data.gauge.is_enabled = self.plan == Plan::Full;
         for (name, run) in self.scenarios {
             let started = Instant::now();
             let disturbed_before = data.gauge.disturbed;
@@ -179,22 +184,24 @@ impl Arguments {
                 failed.push(name);
             } else if !data.figures.is_empty() {
                 println!("{}{name} took {:.0?}", data.lines(name), started.elapsed());
-                runs.retain(|run| run.scenario != name);
                 let disturbed = data.gauge.disturbed - disturbed_before;
-                runs.push(Run::new(
-                    name,
-                    self.plan,
-                    started.elapsed(),
+                runs.push(Run {
+                    scenario: name.to_owned(),
+                    environment: environment.clone(),
+                    seconds: started.elapsed().as_secs_f64(),
                     disturbed,
-                    data.figures.clone(),
-                ));
+                    figures: data.figures.clone(),
+                });
                 if let Some(out) = &self.out {
                     results::save(&runs, out)?;
                 }
             }
         }
-        data.figures = runs.iter().flat_map(|run| run.figures.clone()).collect();
-        for scenario in [uncontended::NAME, counts::NAME] {
+        data.figures.clear();
+        for figure in runs.iter().flat_map(|run| &run.figures) {
+            data.append(figure.clone());
+        }
+        for scenario in [network::NAME, faults::NAME, uncontended::NAME, counts::NAME] {
             if let Some(table) = report::table(&data, scenario) {
                 println!("\n{table}\n");
             }

@@ -1,122 +1,94 @@
-//! Detects background load during measurements.
-//!
-//! Load on a shared machine changes within seconds and can dominate the results. A lock-independent
-//! speed probe runs before and after each measurement, which is repeated if either probe is slow.
+//! Repeats a measurement during which other programs or the hypervisor used the CPU.
 
 use std::{
-    io::{Read, Write},
-    net::{TcpListener, TcpStream},
-    thread,
+    collections::HashMap,
+    fs,
+    iter::successors,
+    process, thread,
     time::{Duration, Instant},
 };
 
-/// The duration of one probe.
-const PROBE_DURATION: Duration = Duration::from_millis(40);
-/// A probe below this fraction of the usual speed indicates load. Normal variation is about 10%.
-const SLOW: f64 = 0.87;
-const PAUSE: Duration = Duration::from_millis(250);
+/// The unit of the CPU times in `/proc`.
+const TICK: Duration = Duration::from_millis(10);
+/// The background load that a measurement tolerates, as a fraction of one core.
+const TOLERANCE: f64 = 0.05;
+const ATTEMPTS: usize = 4;
+const PAUSE: Duration = Duration::from_millis(500);
+/// The parent of all kernel threads, which also do this program's networking.
+const KTHREADD: u32 = 2;
 
 #[derive(Debug, Default)]
 pub struct Gauge {
-    /// The round trips per second of each probe.
-    seen: Vec<f64>,
-    /// The remaining time budget for waiting and repeating. If it is always zero, probing is
-    /// disabled.
-    pub patience: Duration,
-    /// The number of repeated measurements.
+    /// If `false`, each measurement runs once.
+    pub is_enabled: bool,
     repeated: usize,
-    /// The number of measurements accepted under load because the budget ran out.
+    /// The number of measurements that had background load in every attempt.
     pub disturbed: usize,
 }
 
 impl Gauge {
-    /// Returns a summary for the report.
     pub fn text(&self) -> String {
-        if self.seen.is_empty() {
+        let Self { is_enabled, repeated, disturbed } = self;
+        if !is_enabled {
             return "background load was not monitored".to_owned();
         }
-        let Self { repeated, disturbed, .. } = self;
         format!(
-            "{repeated} measurements were repeated because of background load, and {disturbed} were kept despite it"
+            "background load caused {repeated} repetitions, and {disturbed} measurements were kept despite it"
         )
     }
 
-    /// Runs `measure`, repeating it after background load while the budget lasts.
     pub fn undisturbed<T>(&mut self, mut measure: impl FnMut() -> T) -> T {
-        if self.seen.is_empty() && self.patience.is_zero() {
-            return measure();
-        }
+        let mut attempts = 1;
         loop {
-            let was_quiet = self.wait();
             let started = Instant::now();
+            let before = background_time();
             let measured = measure();
-            if was_quiet && self.is_quiet() {
+            let allowed = started.elapsed().mul_f64(TOLERANCE) + TICK;
+            if !self.is_enabled || background_time().saturating_sub(before) <= allowed {
                 return measured;
             }
-            if self.patience.is_zero() {
+            if attempts == ATTEMPTS {
                 self.disturbed += 1;
                 return measured;
             }
+            attempts += 1;
             self.repeated += 1;
-            self.patience = self.patience.saturating_sub(started.elapsed());
-        }
-    }
-
-    /// Waits for the machine to be idle. Returns `false` if the budget runs out.
-    fn wait(&mut self) -> bool {
-        while !self.is_quiet() {
-            if self.patience.is_zero() {
-                return false;
-            }
             thread::sleep(PAUSE);
-            self.patience = self.patience.saturating_sub(PAUSE + PROBE_DURATION);
         }
-        true
-    }
-
-    fn is_quiet(&mut self) -> bool {
-        let now = round_trips_a_second();
-        let place = self.seen.partition_point(|before| *before < now);
-        self.seen.insert(place, now);
-        // The upper quartile reflects idle speed even if the machine is loaded half of the time.
-        now >= SLOW * self.seen[self.seen.len() * 3 / 4]
     }
 }
 
-/// Measures one-byte loopback round trips with one thread pair per core, which approximates lock
-/// traffic.
-fn round_trips_a_second() -> f64 {
-    let (started, pairs) = (Instant::now(), thread::available_parallelism().map_or(1, usize::from));
-    let count: u32 = thread::scope(|scope| {
-        let counts: Vec<_> = (0..pairs)
-            .map(|_| {
-                let (mut near, mut far) = connected();
-                scope.spawn(move || {
-                    let mut byte = [0];
-                    while far.read_exact(&mut byte).is_ok() && far.write_all(&byte).is_ok() {}
-                });
-                scope.spawn(move || {
-                    let mut count = 0;
-                    while started.elapsed() < PROBE_DURATION {
-                        near.write_all(&[0]).expect("sent");
-                        near.read_exact(&mut [0]).expect("an echo");
-                        count += 1;
-                    }
-                    count
-                })
-            })
-            .collect();
-        counts.into_iter().map(|count| count.join().expect("a count")).sum()
-    });
-    f64::from(count) / started.elapsed().as_secs_f64()
+struct Process {
+    parent: u32,
+    /// The CPU time of the process and of the children that it has reaped.
+    ticks: u32,
 }
 
-fn connected() -> (TcpStream, TcpStream) {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let near = TcpStream::connect(listener.local_addr().expect("its address")).expect("connected");
-    let (far, _) = listener.accept().expect("connected");
-    for end in [&near, &far] {
-        end.set_nodelay(true).expect("without delay");
-    }
-    (near, far)
+/// Returns the CPU time that the hypervisor has taken, plus that of all processes except this one,
+/// its descendants and the kernel's threads.
+fn background_time() -> Duration {
+    let processes = processes();
+    let is_foreign = |pid: u32| {
+        let mut ancestors = successors(Some(pid), |pid| Some(processes.get(pid)?.parent));
+        !ancestors.any(|pid| pid == process::id() || pid == KTHREADD)
+    };
+    let foreign = processes.iter().filter(|(pid, _)| is_foreign(**pid));
+    foreign.map(|(_, process)| TICK * process.ticks).sum::<Duration>() + TICK * stolen_ticks()
+}
+
+fn processes() -> HashMap<u32, Process> {
+    let read = |entry: fs::DirEntry| {
+        let pid = entry.file_name().to_str()?.parse().ok()?;
+        let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
+        // The fields after the program's name, of which the first is its state.
+        let fields: Vec<_> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+        let ticks = fields.get(11..15)?.iter().filter_map(|field| field.parse::<u32>().ok()).sum();
+        Some((pid, Process { parent: fields[1].parse().ok()?, ticks }))
+    };
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(read).collect()
+}
+
+fn stolen_ticks() -> u32 {
+    let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
+    stat.split_whitespace().nth(8).and_then(|steal| steal.parse().ok()).unwrap_or(0)
 }

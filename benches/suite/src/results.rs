@@ -1,6 +1,6 @@
-//! Stores raw results as JSON Lines, with one line per scenario.
+//! Stores raw results as JSON Lines, with one line per run of a scenario.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, path::Path};
 
 use serde::{Deserialize, Serialize};
 
@@ -15,37 +15,18 @@ pub struct Run {
     pub environment: String,
     pub seconds: f64,
     /// The number of measurements that were kept despite background load.
-    #[serde(default)]
     pub disturbed: usize,
     pub figures: Vec<Figure>,
 }
 
-impl Run {
-    pub fn new(
-        scenario: &str,
-        plan: Plan,
-        took: Duration,
-        disturbed: usize,
-        figures: Vec<Figure>,
-    ) -> Self {
-        let caveat = if cfg!(debug_assertions) {
-            " **Debug build, indicative only.**"
-        } else {
-            plan.pick("", " **Shortened run, indicative only.**")
-        };
-        let environment = format!(
-            "{}. Versions: {}.{caveat}",
-            machine::describe(),
-            machine::versions().join("; ")
-        );
-        Self {
-            scenario: scenario.to_owned(),
-            environment,
-            seconds: took.as_secs_f64(),
-            disturbed,
-            figures,
-        }
-    }
+/// Describes the machine, the commit and the versions.
+pub fn environment(plan: Plan) -> String {
+    let caveat = if cfg!(debug_assertions) {
+        " **Debug build, indicative only.**"
+    } else {
+        plan.pick("", " **Shortened run, indicative only.**")
+    };
+    format!("{}. Versions: {}.{caveat}", machine::describe(), machine::versions().join("; "))
 }
 
 pub fn load(directory: &Path) -> Result<Vec<Run>, Failure> {

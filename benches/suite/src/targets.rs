@@ -9,10 +9,9 @@ use crate::{
     dataset::{Dataset, Metric, OURS, with_unit},
     deployments, held_locks, latency,
     locker::Kind,
-    measure::{PAIRS, SERVER_CPU},
-    overload, postgres, renewals, sharding, shared, stores,
+    measure::{CLIENT_CPU, PAIRS, SERVER_CPU},
+    network, overload, postgres, renewals, sharding, shared, stores,
     uncontended::{self, LOADS, setting},
-    zones,
 };
 
 #[derive(Clone, Copy)]
@@ -58,9 +57,16 @@ fn relative(data: &Dataset) -> Vec<String> {
     for (nodes, baseline) in [(1, 0.60), (3, 0.75), (5, 0.77)] {
         add(latency::NAME, &setting(nodes, 1), PAIRS, on_runtime, rslock, AtLeast(0.9 * baseline));
     }
-    add(zones::NAME, zones::SINGLE, PAIRS, dropped, rslock, AtLeast(1.8));
-    add(zones::NAME, zones::SINGLE, PAIRS, OURS, rslock, AtLeast(0.93));
-    add(zones::NAME, zones::QUORUM, PAIRS, OURS, rslock, AtLeast(1.5));
+    add(network::NAME, &setting(1, 1), PAIRS, dropped, rslock, AtLeast(1.8));
+    add(network::NAME, &setting(1, 1), PAIRS, OURS, rslock, AtLeast(0.93));
+    add(network::NAME, network::UNEVEN, PAIRS, OURS, rslock, AtLeast(1.5));
+    for scenario in [network::NAME, uncontended::NAME, counts::NAME] {
+        for row in data.settings(scenario) {
+            for metric in [CLIENT_CPU, SERVER_CPU, INSTRUCTIONS] {
+                add(scenario, row, metric, OURS, Kind::Previous.name(), AtMost(1.1));
+            }
+        }
+    }
     add(postgres::NAME, postgres::UNCONTENDED, PAIRS, on_runtime, UPDATE, AtLeast(0.9));
     for store in [stores::SQLITE, stores::MYSQL] {
         add(stores::NAME, store, PAIRS, OURS, UPDATE, AtLeast(0.5));

@@ -13,6 +13,7 @@ use crate::{
     locker::{AnyLocker, Kind, TTL},
     plan::{Plan, runtime},
     support::Fleet,
+    uncontended::count,
 };
 
 pub const NAME: &str = "timeline";
@@ -26,19 +27,15 @@ pub const BUCKET: Duration = Duration::from_millis(250);
 pub const KILL: Duration = Duration::from_secs(2);
 pub const RESTART: Duration = Duration::from_secs(5);
 pub const END: Duration = Duration::from_secs(20);
-pub const CELLS: [(Kind, usize, &str); 4] = [
-    (Kind::Ours, 3, "3 nodes"),
-    (Kind::Ours, 1, "1 node"),
-    (Kind::Rslock, 3, "3 nodes"),
-    (Kind::Rslock, 1, "1 node"),
-];
+pub const CELLS: [(Kind, usize); 5] =
+    [(Kind::Ours, 1), (Kind::Ours, 3), (Kind::Ours, 5), (Kind::Rslock, 1), (Kind::Rslock, 3)];
 
 /// The load is light enough for all clients to run at once, each on its own servers.
 pub const PERIOD: Duration = Duration::from_millis(10);
 
 pub fn run(_: Plan, data: &mut Dataset) {
     let runtime = runtime();
-    let clients = CELLS.map(|(kind, nodes, _)| {
+    let clients = CELLS.map(|(kind, nodes)| {
         let fleet = Fleet::start(nodes);
         (runtime.block_on(connect(kind, &fleet.urls())), fleet)
     });
@@ -57,18 +54,20 @@ pub fn run(_: Plan, data: &mut Dataset) {
             });
         }
     });
-    for ((kind, _, setting), task) in CELLS.into_iter().zip(quarantines) {
+    for ((kind, nodes), task) in CELLS.into_iter().zip(quarantines) {
+        let setting = &count(nodes, "node");
         let times = runtime.block_on(task).expect("no panic");
         for time in times.first().into_iter().chain(times.last()) {
             data.add(NAME, setting, QUARANTINE, kind, time.as_secs_f64());
         }
     }
-    for ((kind, _, setting), task) in CELLS.into_iter().zip(tasks) {
+    for ((kind, nodes), task) in CELLS.into_iter().zip(tasks) {
+        let setting = &count(nodes, "node");
         let times = runtime.block_on(task).expect("no panic");
         let bucket = |time: Duration| time.as_millis() / BUCKET.as_millis();
         for index in 0..bucket(END) {
-            let count = times.iter().filter(|time| bucket(**time) == index).count();
-            data.add(NAME, setting, RATE, kind, count as f64 / BUCKET.as_secs_f64());
+            let grants = times.iter().filter(|time| bucket(**time) == index).count();
+            data.add(NAME, setting, RATE, kind, grants as f64 / BUCKET.as_secs_f64());
         }
         let edges = [vec![Duration::ZERO], times, vec![END]].concat();
         let gap = edges.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).max();

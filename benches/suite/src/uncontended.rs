@@ -9,6 +9,7 @@ use crate::{
     locker::{AnyLocker, Kind, TTL},
     measure::{Seen, pairs},
     plan::{Plan, in_turn, runtime},
+    previous,
     support::{Fleet, Server},
 };
 
@@ -29,7 +30,7 @@ pub const LOADS: [Load; 5] = [
     Load { nodes: 3, clients: 4, tasks: 64 },
     Load { nodes: 3, clients: 4, tasks: 640 },
 ];
-pub const KINDS: [Kind; 4] = [Kind::Ours, Kind::Acquire, Kind::Rslock, Kind::Floor];
+pub const KINDS: [Kind; 4] = [Kind::Ours, Kind::Previous, Kind::Acquire, Kind::Rslock];
 
 impl Load {
     pub const fn one_task(nodes: usize) -> Self {
@@ -69,7 +70,7 @@ pub fn rounds(plan: Plan, kinds: &[Kind]) -> impl Iterator<Item = Vec<Kind>> {
     (0..rounds).map(|round| in_turn(kinds, round).collect())
 }
 
-/// Measures each implementation once, in its own process. The floor runs only on one node.
+/// Measures each implementation once, in its own process.
 pub fn compare(
     plan: Plan,
     data: &mut Dataset,
@@ -83,16 +84,17 @@ pub fn compare(
     let (warm_up, time) = match (plan, load.tasks) {
         (Plan::Smoke, _) => ("50", "50"),
         (_, 1) => ("50", "250"),
-        _ => ("150", "400"),
+        _ => ("150", "500"),
     };
     let (urls, clients, tasks) = (urls.join(","), load.clients.to_string(), load.tasks.to_string());
     let pids: Vec<u32> = fleet.iter().map(Server::pid).collect();
-    for kind in kinds.iter().copied().filter(|kind| *kind != Kind::Floor || load.nodes == 1) {
+    for kind in kinds.iter().copied() {
+        let Some((program, subject)) = previous::resolve(kind) else { continue };
         data.undisturbed(|data| {
             // Expiring the previous subject's keys would otherwise count against this one.
             fleet.iter().for_each(|server| server.ok(&["FLUSHALL"]));
-            let mut child =
-                Running::start(&["pairs", kind.name(), &urls, &clients, &tasks, warm_up, time]);
+            let arguments = ["pairs", subject.name(), &urls, &clients, &tasks, warm_up, time];
+            let mut child = Running::start_program(program.clone(), &arguments);
             child.ready();
             let before = cpu::of(&pids);
             child.go();

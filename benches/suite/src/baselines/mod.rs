@@ -2,6 +2,5 @@
 
 #[cfg(feature = "etcd")]
 pub mod etcd;
-pub mod floor;
 pub mod postgres;
 pub mod sqlx;

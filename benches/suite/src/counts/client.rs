@@ -6,11 +6,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorumlock::RunError;
+use quorumlock::{FencedGuard, RunError};
+use tokio::task::yield_now;
 
 use super::lockstep::Lockstep;
 use crate::{
-    baselines::floor::Floor,
     child,
     error::Failure,
     locker::{self, AnyLocker, Kind, TTL},
@@ -77,16 +77,13 @@ pub fn run(arguments: &[&str]) {
 }
 
 async fn connect(kind: Kind, url: &str, lockstep: &Arc<Lockstep>) -> Result<AnyLocker, Failure> {
-    // The library's own I/O thread has the same kind of runtime, but cannot take turns.
-    let io_thread = || on_new_thread(lockstep.runtime());
     let urls = [url.to_owned()];
-    Ok(match kind {
-        Kind::Ours => {
-            AnyLocker::Ours(locker::builder(&urls, TTL).runtime(io_thread()).connect().await?)
-        }
-        Kind::Floor => AnyLocker::Floor(Floor::connect(url, &io_thread()).await?),
-        _ => AnyLocker::connect(kind, &urls, TTL).await?,
-    })
+    if kind != Kind::Ours {
+        return AnyLocker::connect(kind, &urls, TTL).await;
+    }
+    // The library's own I/O thread has the same kind of runtime, but cannot take turns.
+    let io_thread = on_new_thread(lockstep.runtime());
+    Ok(AnyLocker::Ours(locker::builder(&urls, TTL).runtime(io_thread).connect().await?))
 }
 
 /// Returns the lock names of each task. They are leaked, so that freeing them is not counted.
@@ -125,7 +122,11 @@ async fn pairs_of_task(locker: AnyLocker, names: &[String]) -> Outcome {
 /// Returns `true` if the acquisition took a second round.
 async fn pair(locker: &AnyLocker, name: &str) -> Result<bool, Failure> {
     if let AnyLocker::Ours(locker) = locker {
-        return Ok(locker.run(name, async |guard| Ok::<_, RunError>(guard.was_raised())).await?);
+        let work = async |guard: &FencedGuard| {
+            yield_now().await;
+            Ok::<_, RunError>(guard.was_raised())
+        };
+        return Ok(locker.run(name, work).await?);
     }
     locker.pair(name).await?;
     Ok(false)

@@ -28,7 +28,7 @@ use crate::{
     dataset::{Dataset, Metric},
     locker::Kind,
     plan::Plan,
-    second_round,
+    previous, second_round,
     support::process::find_on_path,
 };
 
@@ -64,19 +64,19 @@ const ROWS: &[Row] = &[
     CLIENT_BATCHED,
     Row::client("client, 3 nodes, 64 tasks", Quorum { clients: 1 }, 64),
 ];
-const KINDS: [Kind; 3] = [Kind::Ours, Kind::Rslock, Kind::Floor];
+const KINDS: [Kind; 3] = [Kind::Ours, Kind::Previous, Kind::Rslock];
 
 pub fn run(plan: Plan, data: &mut Dataset) {
     if find_on_path("valgrind").is_none() {
         eprintln!("skipping the counts scenario, which requires valgrind on the PATH");
         return;
     }
-    // The baselines do not change with the library, and a shorter run would be less precise.
-    let kinds = if plan == Plan::Quick { &KINDS[..1] } else { &KINDS };
+    // rslock does not change with the library, and a shorter run would be less precise.
+    let kinds = if plan == Plan::Quick { &KINDS[..2] } else { &KINDS };
     let cells: Vec<_> = rows(plan)
         .into_iter()
         .flat_map(|row| kinds.iter().map(move |kind| (row, *kind, OnceLock::new())))
-        .filter(|(row, kind, _)| row.supports(*kind))
+        .filter(|(_, kind, _)| previous::resolve(*kind).is_some())
         .collect();
     let directory = directory();
     let next = AtomicUsize::new(0);

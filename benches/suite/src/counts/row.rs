@@ -1,6 +1,6 @@
 //! The counted workloads, and the processes that each one needs.
 
-use std::{env, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
 use super::{
     NAME,
@@ -9,7 +9,7 @@ use super::{
     lockstep, proxy, quorum,
     server::CountedServer,
 };
-use crate::{child::Running, eviction, locker::Kind, support::Fleet};
+use crate::{child::Running, eviction, locker::Kind, previous, support::Fleet};
 
 /// Minimizes the server's work that depends on elapsed time: periodic tasks and the slow log.
 const SERVER_ARGUMENTS: [&str; 4] = ["--hz", "1", "--slowlog-log-slower-than", "-1"];
@@ -61,22 +61,18 @@ impl Row {
         matches!(self.setup, Setup::Quorum { .. })
     }
 
-    /// The floor implements neither a quorum nor the mirror.
-    pub fn supports(self, kind: Kind) -> bool {
-        kind != Kind::Floor || self.setup == Setup::Single
-    }
-
     /// Runs the workload, and saves the profile in `directory`.
     pub fn count(self, kind: Kind, directory: &Path) -> Count {
         let file = directory.join(self.file_name(kind));
         let pairs = (self.tasks * client::pairs_per_task(self.tasks)) as f64;
+        let (program, subject) = previous::resolve(kind).expect("a program for this kind");
         let stall = if self.is_quorum() { QUORUM_STALL } else { STALL };
 
         for _ in 0..ATTEMPTS {
             let profile = Profile::new();
             let Outcome { slowest, raised } = match self.side {
-                Side::Server => self.profile_server(kind, &profile),
-                Side::Client => self.profile_client(kind, &profile),
+                Side::Server => self.profile_server(&program, subject, &profile),
+                Side::Client => self.profile_client(&program, subject, &profile),
             };
             if slowest < stall {
                 return Count {
@@ -91,6 +87,7 @@ impl Row {
 
     fn file_name(self, kind: Kind) -> String {
         let side = if self.side == Side::Server { "server" } else { "client" };
+        let kind = kind.name().replace(' ', "-");
         let tasks = self.tasks;
         match self.setup {
             Setup::Single => format!("{side}-{tasks}-{kind}.out"),
@@ -102,13 +99,14 @@ impl Row {
     }
 
     /// Counts one node. The network treats all nodes of a quorum alike.
-    fn profile_server(self, kind: Kind, profile: &Profile) -> Outcome {
+    fn profile_server(self, program: &Path, kind: Kind, profile: &Profile) -> Outcome {
         let mut server = CountedServer::start(profile, &self.server_arguments());
         let peers = Fleet::with_args(self.nodes() - 1, &self.server_arguments());
         let mut urls = peers.urls();
         urls.push(server.url());
 
-        let mut child = Running::start(&borrowed(&self.child_arguments(kind, urls)));
+        let arguments = self.child_arguments(kind, urls);
+        let mut child = Running::start_program(program.to_owned(), &borrowed(&arguments));
         child.ready();
         // The count includes the expiry of its own counters, but not of those from the warm-up.
         if self.is_quorum() {
@@ -125,16 +123,15 @@ impl Row {
         outcome
     }
 
-    fn profile_client(self, kind: Kind, profile: &Profile) -> Outcome {
+    fn profile_client(self, program: &Path, kind: Kind, profile: &Profile) -> Outcome {
         let fleet = Fleet::with_args(self.nodes(), &self.server_arguments());
         let mut arguments = self.child_arguments(kind, fleet.urls());
         if !self.is_quorum() {
             arguments.push(fleet[0].pid().to_string());
         }
 
-        let program = env::current_exe().expect("this program");
         let excluded = if self.is_quorum() { proxy::FUNCTIONS } else { lockstep::FUNCTIONS };
-        let command = profile.command(&program, client::BOUNDARY, Some(excluded));
+        let command = profile.command(program, client::BOUNDARY, Some(excluded));
         let mut child = Running::start_with(command, &borrowed(&arguments));
         child.ready();
         child.go();

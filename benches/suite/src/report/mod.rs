@@ -1,31 +1,43 @@
 //! Generates `benchmarks.md` and its charts, omitting the parts that were not measured.
 
-use std::{collections::BTreeMap, fs, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write,
+    fs,
+    path::Path,
+};
 
 use crate::{
     charts::{self, Svg},
     dataset::Dataset,
     error::Failure,
+    network,
     results::{FILE, Run},
 };
 
-mod summary;
+mod faults;
+mod quorum;
 mod tables;
-
-pub use tables::table;
 
 const HEAD: &str = "\
 # Benchmarks
 
 <!-- Written by benches/run; change benches/suite/src/report instead. -->
 
-A *pair* is one acquisition and release with no work in between. Unless stated otherwise, quorumlock's pair is the recommended call:
-`run`, which is fenced, with a new lock name each time. `acquire` stands for the unfenced `acquire` and `release` on a name that each task reuses.
-The main comparison is with `lock` and `unlock` of the rslock crate, which has no fencing tokens, automatic renewal or quarantine.
-The *floor* is a lower bound on the cost of quorumlock's design on one server: a bare fred client on an I/O thread, with batching and minimal scripts that check the admission marker, issue a token and look for waiters. It has no renewal, timeouts, queueing or reconnection.
+A *pair* is one acquisition and release, with one `.await` in between. Unless stated, quorumlock's pair is `run`, which is fenced and renewed, with a new name each time.
+`acquire` stands for the unfenced `acquire` and `release` on a reused name, and rslock for its `acquire` and `release`, which issue no token.
 
-Clients and servers share [one machine](#method), so ratios are more meaningful than absolute figures.
-Each ratio is the median of several rounds, followed by its range. A range that includes 1 is a *tie*.";
+Clients and servers share [one machine](#method), so ratios are more meaningful than absolute figures. A column headed *× name* divides quorumlock's result by that alternative's.
+Parentheses hold the range over all rounds. A result that varied more than twofold shows only its range.";
+
+/// Returns the table of one scenario, without its description.
+pub fn table(data: &Dataset, scenario: &str) -> Option<String> {
+    if scenario == crate::faults::NAME {
+        faults::table(data)
+    } else {
+        tables::table(data, scenario)
+    }
+}
 
 pub fn write(data: &Dataset, runs: &[Run], out: &Path) -> Result<(), Failure> {
     let chart = |name: &str, description: &str, svg: Svg| -> Result<Option<String>, Failure> {
@@ -41,66 +53,58 @@ pub fn write(data: &Dataset, runs: &[Run], out: &Path) -> Result<(), Failure> {
             blocks.extend(parts.iter().flatten().cloned());
         }
     };
+    let comparison = quorum::table(data);
+    let timeline = chart("timeline", "Acquisitions during a node restart", charts::timeline(data))?;
     section(
-        "Latency and throughput on a network",
+        "One node against a quorum",
         &[
-            summary::network(data),
-            chart("network", "Latency on a network", charts::network(data))?,
-            summary::network_throughput(data),
-            summary::network_contention(data),
+            comparison.as_ref().map(|_| quorum::ABOUT.to_owned()),
+            comparison,
+            chart(
+                "quorum",
+                "Latency, throughput and outage by number of nodes",
+                charts::quorum(data),
+            )?,
+            timeline.as_ref().map(|_| quorum::OUTAGE.to_owned()),
+            timeline,
         ],
     );
-    section("Comparison with alternatives", &[summary::comparison(data)]);
-    section(
-        "Latency and throughput on loopback",
-        &[
-            summary::loopback(data),
-            summary::floor(data),
-            chart("latency", "Latency by mode and backend", charts::latency(data))?,
-            chart("throughput", "Throughput by concurrency", charts::throughput(data))?,
-        ],
-    );
-    section(
-        "Availability",
-        &[
-            summary::availability(data),
-            chart("timeline", "Acquisitions during a node restart", charts::timeline(data))?,
-            summary::frozen_node(data),
-        ],
-    );
+    section("Faults", &[faults::section(data)]);
     section("Results by scenario", &tables::all(data));
-    section("Method", &[Some(method(runs))]);
+    section("Method", &[Some(method(data, runs))]);
     Ok(fs::write(out.join("benchmarks.md"), blocks.join("\n\n") + "\n")?)
 }
 
-fn method(runs: &[Run]) -> String {
-    let mut environments: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+fn method(data: &Dataset, runs: &[Run]) -> String {
+    let mut first_runs: BTreeMap<&str, &Run> = BTreeMap::new();
+    let mut repeated = BTreeSet::new();
     for run in runs {
-        environments.entry(&run.environment).or_default().push(&run.scenario);
+        if first_runs.insert(&run.scenario, run).is_some() {
+            repeated.insert(format!("`{}`", run.scenario));
+        }
     }
-    let minutes = runs.iter().map(|run| run.seconds).sum::<f64>() / 60.0;
-    let mut paragraphs = vec![format!(
-        "`benches/run` took {minutes:.0} minutes. It uses Cargo's default release profile and, \
-         except for the contending Redis clients, a multi-threaded runtime. Comparisons are \
-         medians of alternating rounds; `counts`, `timeline`, `memory`, `shared`, `held-locks` and the held locks of `renewals` run once. \
-         A column headed *× name* is \
-         quorumlock's result divided by that alternative's. `benches/run --update SCENARIO` \
-         replaces one scenario in the raw results, `{FILE}`, and regenerates this page."
-    )];
+    let minutes = first_runs.values().map(|run| run.seconds).sum::<f64>() / 60.0;
+    let mut text = format!(
+        "`benches/run` took {minutes:.0} minutes, in Cargo's default release profile. Except for \
+         contending clients, it uses a multi-threaded runtime. Results are medians of alternating \
+         rounds, which `{FILE}` lists; `counts`, `timeline`, `memory`, `shared`, `held-locks` and \
+         `renewals` have one round per run."
+    );
+    if !repeated.is_empty() {
+        let names = Vec::from_iter(repeated).join(", ");
+        write!(text, " The results of {names} combine separate runs.").ok();
+    }
+
     let disturbed: usize = runs.iter().map(|run| run.disturbed).sum();
-    if disturbed > 0 {
-        paragraphs.push(format!(
-            "The machine had background load during {disturbed} of the measurements, so \
-             small differences may be noise. The raw results contain every round."
-        ));
+    write!(
+        text,
+        "\n\nOn Redis, a round is repeated if other programs or the hypervisor used over 5% of a \
+         core; {disturbed} had such load in every attempt."
+    )
+    .ok();
+    let errors = data.of(network::NAME).filter(|figure| figure.metric == network::ERROR.name);
+    if let Some(error) = errors.map(|figure| figure.spread().high).reduce(f64::max) {
+        write!(text, " The largest error of a calibrated round trip was {error:.1}%.").ok();
     }
-    for (environment, scenarios) in &environments {
-        let scope = if environments.len() == 1 {
-            "All scenarios".to_owned()
-        } else {
-            format!("`{}`", scenarios.join("`, `"))
-        };
-        paragraphs.push(format!("{scope} ran on a {environment}"));
-    }
-    paragraphs.join("\n\n")
+    format!("{text}\n\nAll scenarios ran on a {}", runs[0].environment)
 }

@@ -9,14 +9,13 @@ use crate::{
     deployments, eviction, failing, held_locks, latency,
     locker::Kind,
     measure::{FAILED, P50, PAIRS, SERVER_CPU},
-    memory, overload,
+    memory, network, overload,
     postgres::{self, ADVISORY, HANDOFFS},
-    profile, renewals, second_round, sharding, shared, stores, uncontended, wide_area, zones,
-    zones_load,
+    profile, renewals, second_round, sharding, shared, stores, uncontended, wide_area,
 };
 
 const RSLOCK: &str = Kind::Rslock.name();
-const FLOOR: &str = Kind::Floor.name();
+const PREVIOUS: &str = Kind::Previous.name();
 const ACQUIRE: &str = Kind::Acquire.name();
 const DROPPED: &str = Kind::Dropped.name();
 const ON_RUNTIME: &str = Kind::OnRuntime.name();
@@ -40,50 +39,53 @@ enum Column {
     Ratio(&'static str, Metric, &'static str, &'static str),
 }
 
-const ROUND_TRIP_ERROR: Column = Named("median round-trip error", zones::ERROR, OURS);
 const RUN_VERSUS_RSLOCK: Column = Ratio("`run` × rslock", PAIRS, OURS, RSLOCK);
 const ACQUIRE_VERSUS_RSLOCK: Column = Ratio("`acquire` × rslock", PAIRS, ACQUIRE, RSLOCK);
-const FLOOR_VERSUS_RSLOCK: Column = Ratio("floor × rslock", PAIRS, FLOOR, RSLOCK);
+const VERSUS_PREVIOUS: Column = Ratio("`run` × previous release", PAIRS, OURS, PREVIOUS);
+
+const CONTENTION: &[Column] = &[
+    Ours(ACQUISITIONS),
+    Ratio("× rslock", ACQUISITIONS, OURS, RSLOCK),
+    Ours(WAIT_P99),
+    Of(WAIT_P99, RSLOCK),
+];
 
 const TABLES: &[Table] = &[
     Table {
-        scenario: zones::NAME,
-        title: "Availability zones",
+        scenario: network::NAME,
+        title: "On a network",
         about: &[
-            "one task, with a delay proxy in front of each node, calibrated with `PING` before each round. \
-             The ratios compare pairs per second.",
+            "a delay proxy gives each node a round trip of 1 ms, unless stated. The ratios compare \
+             pairs per second. Two columns compare equal work: `acquire` with rslock, and `run` with \
+             rslock plus the `INCR` that a user would add for a token. Such a counter is not safe on \
+             a quorum, because one node holds it and can lose it. \
+             [`release_in_background`](guide.md#latency-sensitive-handlers) does not await its \
+             release, whereas rslock does. quorumlock waits for the nearest majority, and rslock \
+             for every node.",
         ],
         columns: &[
-            Ours(P50),
             RUN_VERSUS_RSLOCK,
-            Ratio("`release_in_background` × rslock", PAIRS, DROPPED, RSLOCK),
             ACQUIRE_VERSUS_RSLOCK,
-            ROUND_TRIP_ERROR,
+            Ratio("`run` × rslock with `INCR`", PAIRS, OURS, Kind::Counted.name()),
+            Ratio("`release_in_background` × rslock", PAIRS, DROPPED, RSLOCK),
+            VERSUS_PREVIOUS,
         ],
     },
     Table {
-        scenario: zones_load::NAME,
-        title: "Availability zones under load",
+        scenario: network::NAME,
+        title: "Contention on a network",
         about: &[
-            "the same proxies, which share the cores with the clients and servers. The tasks share \
-             one client and lock different names. The contending clients are separate processes \
-             that call `acquire`, hold the lock for 1 ms, then request it again.",
+            "separate processes call `acquire`, hold the lock for 1 ms, and request it again. A \
+             release hands the lock to the next waiter, whereas rslock's waiters retry after a \
+             random delay.",
         ],
-        columns: &[
-            Ours(PAIRS),
-            RUN_VERSUS_RSLOCK,
-            Ours(ACQUISITIONS),
-            Ratio("× rslock", ACQUISITIONS, OURS, RSLOCK),
-            Ours(WAIT_P99),
-            Of(WAIT_P99, RSLOCK),
-            ROUND_TRIP_ERROR,
-        ],
+        columns: CONTENTION,
     },
     Table {
         scenario: uncontended::NAME,
-        title: "Uncontended locks",
+        title: "Many tasks on loopback",
         about: &[
-            "loopback, with the tasks spread evenly over the clients. Ratios compare pairs per second \
+            "without network delay, a pair measures CPU time. The tasks are spread evenly over the clients. Ratios compare pairs per second \
              or server CPU per pair, for which lower is better. A round ends before its \
              token counters expire, so it excludes that CPU time, unlike [`memory`](#server-memory).",
         ],
@@ -91,7 +93,7 @@ const TABLES: &[Table] = &[
             Ours(PAIRS),
             RUN_VERSUS_RSLOCK,
             ACQUIRE_VERSUS_RSLOCK,
-            FLOOR_VERSUS_RSLOCK,
+            VERSUS_PREVIOUS,
             Ours(SERVER_CPU),
             Ratio("server CPU, `run` × rslock", SERVER_CPU, OURS, RSLOCK),
             Ratio("server CPU, `acquire` × rslock", SERVER_CPU, ACQUIRE, RSLOCK),
@@ -111,7 +113,6 @@ const TABLES: &[Table] = &[
             ACQUIRE_VERSUS_RSLOCK,
             Ratio("`acquire` with `runtime(handle)` × rslock", PAIRS, ON_RUNTIME, RSLOCK),
             Ratio("`run` × distributed-lock-redis", PAIRS, OURS, Kind::Distributed.name()),
-            FLOOR_VERSUS_RSLOCK,
         ],
     },
     Table {
@@ -129,8 +130,8 @@ const TABLES: &[Table] = &[
         ],
         columns: &[
             Named("`run`", INSTRUCTIONS, OURS),
+            Named("previous release", INSTRUCTIONS, PREVIOUS),
             Named("rslock", INSTRUCTIONS, RSLOCK),
-            Named("floor", INSTRUCTIONS, FLOOR),
             Ours(second_round::SHARE),
         ],
     },
@@ -209,7 +210,9 @@ const TABLES: &[Table] = &[
     Table {
         scenario: failing::NAME,
         title: "Node failures",
-        about: &["pair latency after the failure has been detected. A slow node adds 20 ms."],
+        about: &[
+            "pair latency with a 1 ms round trip, after the failure has been detected. A slow node has 20 ms. A node that is down no longer competes for the cores.",
+        ],
         columns: &[
             Ours(P50),
             OwnRatio(failing::P50_OVER_HEALTHY),
@@ -224,12 +227,7 @@ const TABLES: &[Table] = &[
             "each contender calls `acquire` for the same lock on five nodes, holds it for 1 ms, then requests it \
              again. Waits are cut off when the run ends, which understates starvation.",
         ],
-        columns: &[
-            Ours(ACQUISITIONS),
-            Ratio("× rslock", ACQUISITIONS, OURS, RSLOCK),
-            Ours(WAIT_P99),
-            Of(WAIT_P99, RSLOCK),
-        ],
+        columns: CONTENTION,
     },
     Table {
         scenario: shared::NAME,
@@ -252,7 +250,7 @@ const TABLES: &[Table] = &[
         scenario: sharding::NAME,
         title: "Cluster sharding",
         about: &[
-            "`run` in one task, with [`shards=9`](backends/redis.md#sharding) and with a plain \
+            "`run` in one task, with [`shards=9`](backends/sentinel-cluster.md#sharding) and with a plain \
              Cluster URL. Each master has a replica. Commands and their time are the sums of \
              `INFO commandstats` on all servers. CPU time also includes networking, replication and \
              gossip. Up to 60 servers share their cores with the client, so the busiest one's CPU \
@@ -289,12 +287,7 @@ const TABLES: &[Table] = &[
              quorumlock flushes once per pair and the `UPDATE` twice, but quorumlock also \
              checks the queue and the quarantine, and sends unprepared statements so that a \
              frozen client holds no row lock. The ratio therefore depends on the storage, which \
-             the second row slows down with `commit_delay`.\n\n\
-             Prefer `pg_advisory_lock`, which writes nothing to disk, when the protected work \
-             runs on the connection that holds the lock. It has no expiry or fencing token, \
-             occupies that connection, and does not work through PgBouncer in transaction mode. \
-             For work within one transaction, use `pg_advisory_xact_lock`, which works through \
-             PgBouncer.",
+             the second row slows down with `commit_delay`. [Choosing a backend](backends/README.md#alternatives) says when to prefer an advisory lock.",
         ],
         columns: &[
             Ours(PAIRS),
@@ -314,10 +307,7 @@ const TABLES: &[Table] = &[
             "durable commits and, unless stated, one task. The conditional `UPDATE` is a prepared \
              statement on a lease table, with one name and one connection per task. With 64 tasks, \
              it therefore has 64 connections, and quorumlock has one client with up to 17.\n\n\
-             With one task, both commit twice per pair. quorumlock also reads the lock and its queue if the name \
-             is reused, and sends each request through its I/O thread. That buys waiting in \
-             arrival order, fencing tokens, renewal while the application is blocked, cleanup \
-             after cancellation and, on MySQL, the quarantine after a failover.",
+             With one task, both commit twice per pair. quorumlock also reads the lock and its queue if the name is reused.",
         ],
         columns: &[
             Ours(PAIRS),
@@ -397,7 +387,9 @@ impl Table {
                 .iter()
                 .map(|column| column.cell(data, scenario, row).unwrap_or_default())
                 .collect();
-            lines.push(format!("| {row} | {} |", cells.join(" | ")));
+            if cells.iter().any(|cell| !cell.is_empty()) {
+                lines.push(format!("| {row} | {} |", cells.join(" | ")));
+            }
         }
         Some(lines.join("\n"))
     }

@@ -78,13 +78,13 @@ The checker excuses whatever the manual allows during a fault, which could hide 
 | Planted violation | Real servers | Simulated servers |
 |---|--:|--:|
 {rates}
-The others coincided with a fault that allows them. For example, a lock may expire after a stall of half its TTL, and a free lock may be refused while clients reconnect. The rates on real servers rest on few schedules, so they can differ by ten points or more between searches. They also depend on the rests between faults, which allow a full recovery in half of the schedules on the built-in backends.
+The others coincided with a fault that allows them. For example, a lock may expire after a stall of half its TTL, and a free lock may be refused while clients reconnect. The rates on real servers rest on few schedules, and vary by ten points or more.
 
 ## A quorum under faults
 
 ![The holders of each lock over time, with the faults as bands](chaos-timeline.svg)
 
-This is one run of [`docker/chaos`](../docker/README.md#chaos-tests) on five containers. The upper rows show the faults, and the middle rows the holders of each lock, with one colour per client. The lower rows show when each client could acquire a free lock.
+This is one run of [`docker/chaos`](../docker/README.md#chaos-tests) on five containers. Below the faults, the summary marks any overlap in red, and labels the outages. The other rows show the holders of each lock, with one colour per client, and when each client could acquire a free lock.
 "
     )
 }

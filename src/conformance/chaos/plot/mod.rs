@@ -21,7 +21,7 @@ pub fn timeline(history: &History, findings: &[Finding]) -> String {
     let scale = Scale { end: history.end() };
     let violations: Vec<_> = findings.iter().filter(|finding| finding.excuse.is_none()).collect();
 
-    // The image has four sections of rows. `fault_bands` are the periods to shade behind them all.
+    // The image has five sections of rows. `fault_bands` are the periods to shade behind them all.
     let (faults, fault_bands) = faults(history, scale);
     let mut rules = Section::new("Violations");
     let mut locks = locks(history, &violations, scale);
@@ -49,7 +49,8 @@ pub fn timeline(history: &History, findings: &[Finding]) -> String {
     );
     let highest_client_id =
         history.entries.iter().map(|entry| entry.client).max().unwrap_or_default();
-    svg::document(&title, scale, highest_client_id, &fault_bands, &[rules, faults, locks, probes])
+    let sections = [rules, faults, summary(history, scale), locks, probes];
+    svg::document(&title, scale, highest_client_id, &fault_bands, &sections)
 }
 
 fn short_name<'a>(history: &History, lock: &'a str) -> &'a str {
@@ -97,6 +98,37 @@ fn target(history: &History, fault: &Fault) -> String {
 fn outages(history: &History) -> impl Iterator<Item = (ClientId, Micros, Micros)> {
     let series = failed_probes(history).into_iter();
     series.filter_map(|(client, probes)| Some((client, probes.first()?.0, probes.last()?.1)))
+}
+
+/// Returns a row for the overlaps of any lock, even excused ones, and one for the outages of any client.
+fn summary(history: &History, scale: Scale) -> Section {
+    let mut section = Section::new("Summary");
+
+    let row = section.row("two holders");
+    let mut held_until = BTreeMap::new();
+    for hold in holds(history).iter().filter(|hold| hold.mode == Mode::Exclusive) {
+        let until = held_until.entry(hold.lock).or_default();
+        if hold.granted_at < *until {
+            let pixels = scale.pixels(hold.granted_at, hold.held_until.min(*until));
+            row.lane(0).paint(pixels, Paint::Overlap);
+        }
+        *until = hold.held_until.max(*until);
+    }
+    if row.lanes.is_empty() {
+        row.note = Some("never");
+    }
+
+    let row = section.row("outage of a client");
+    for (_, from, to) in outages(history) {
+        row.lane(0).paint(scale.pixels(from, to), Paint::Outage);
+    }
+    for (pixels, _) in Vec::from_iter(row.lane(0).runs()) {
+        let caption = format!("{} s", scale.seconds(&pixels));
+        if svg::text_width(&caption) < pixels.len() {
+            row.captions.insert(pixels.start, caption);
+        }
+    }
+    section
 }
 
 /// Returns the index of the recipe whose clients contend for the lock.

@@ -5,7 +5,7 @@ use std::{
     ops::Range,
 };
 
-use super::super::history::{ClientId, Micros};
+use super::super::history::{ClientId, Micros, SECOND};
 
 /// The width of the time axis in pixels.
 pub(super) const WIDTH: usize = 800;
@@ -27,6 +27,11 @@ impl Scale {
         usize::try_from(time.min(self.end).saturating_mul(width) / self.end.max(1)).unwrap_or(WIDTH)
     }
 
+    pub(super) fn seconds(self, pixels: &Range<usize>) -> Micros {
+        let length = Micros::try_from(pixels.len()).unwrap_or_default();
+        (self.end * length / Micros::try_from(WIDTH).unwrap_or(1) + SECOND / 2) / SECOND
+    }
+
     /// Returns at least one pixel.
     pub(super) fn pixels(self, from: Micros, to: Micros) -> Range<usize> {
         let start = self.x(from).min(WIDTH - 1);
@@ -42,6 +47,8 @@ pub(super) enum Paint {
     Detached,
     Failed,
     Fault,
+    Overlap,
+    Outage,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,6 +95,8 @@ pub(super) struct Row {
     pub(super) marks: BTreeSet<(Mark, usize, usize)>,
     /// The text that is written on a bar, by position.
     pub(super) captions: BTreeMap<usize, String>,
+    /// The text of a row without bars.
+    pub(super) note: Option<&'static str>,
 }
 
 impl Row {

@@ -22,6 +22,7 @@ text{font:12px sans-serif;fill:#1f2328}path{fill:none}\
 .page{fill:#fff}.heading{font-weight:bold}.label{text-anchor:end}.tick{text-anchor:middle}\
 .caption{font-size:10px;fill:#1f2328}.grid{stroke:#8c959f;stroke-opacity:.3}\
 .band{stroke:#d4a72c;stroke-opacity:.16}.fault{stroke:#e3c05c;stroke-width:11}\
+.overlap{stroke:#e5323e;stroke-width:9;stroke-linecap:square}.outage{stroke:#f5b5b9;stroke-width:11}\
 .exclusive{stroke-width:10}.shared{stroke-width:5}\
 .detached{stroke:#8c959f;stroke-width:3;stroke-dasharray:3 2}\
 .failed{stroke:#e5323e;stroke-width:4}.lost{stroke:#1f2328;stroke-width:1.8}\
@@ -131,6 +132,9 @@ impl Layer {
         for (x, caption) in &row.captions {
             self.text("caption", LEFT + x + 3, middle(0), caption);
         }
+        if let Some(note) = row.note {
+            self.text("key", LEFT + 3, middle(0), note);
+        }
 
         let height = row.lanes.len().max(1) * LANE_HEIGHT + 5;
         self.bar("grid", &(LEFT..LEFT + WIDTH), top + height);
@@ -208,6 +212,8 @@ fn class(paint: Paint) -> String {
         Paint::Detached => "detached".to_owned(),
         Paint::Failed => "failed".to_owned(),
         Paint::Fault => "fault".to_owned(),
+        Paint::Overlap => "overlap".to_owned(),
+        Paint::Outage => "outage".to_owned(),
     }
 }
 

@@ -39,6 +39,31 @@ fn only_contended_and_violated_locks_have_rows() {
 }
 
 #[test]
+fn even_a_brief_overlap_is_drawn() {
+    for (second_grant, overlaps) in [(SECOND, false), (SECOND - 1, true)] {
+        let grants =
+            [grant("hot", (1, 0), 0, SECOND), grant("hot", (2, 0), second_grant, 100 * SECOND)];
+        let svg = timeline(&history(grants), &[]);
+        assert_eq!(svg.contains(r#"class="overlap""#), overlaps);
+        assert_eq!(svg.contains(">never<"), !overlaps);
+    }
+}
+
+#[test]
+fn outage_is_labelled_with_its_length() {
+    let failed = |since| {
+        let call = Call::Acquire(Recipe::Probe);
+        (
+            since + 5 * SECOND,
+            1,
+            Event::Returned { call, since, outcome: Outcome::Unavailable(String::new()) },
+        )
+    };
+    let svg = timeline(&history([failed(SECOND), failed(7 * SECOND)]), &[]);
+    assert!(svg.contains(r#"class="outage""#) && svg.contains(">11 s<"), "{svg}");
+}
+
+#[test]
 fn text_is_escaped() {
     let svg = draw(&history([fault("a<b")]));
     assert!(svg.contains("<title>&lt;&amp;&gt;�,") && svg.contains(">a&lt;b<"), "{svg}");

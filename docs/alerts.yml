@@ -1,4 +1,10 @@
-# Prometheus alerting rules for quorumlock. See "Alerts" in operations.md for their limits.
+# Prometheus alerting rules for quorumlock. They have these limits:
+#
+# - If a process exits before its next scrape, its last losses go unreported, and a job that it just
+#   completed can appear overdue.
+# - A restart hides losses if the counter is back at its old value by the next scrape.
+# - After a scrape gap of more than a day, LockLost and the dashboard count old events again.
+# - The job rules need a retention of the job's period plus 8 days.
 groups:
   - name: quorumlock
     rules:

@@ -1,4 +1,4 @@
-//! The ACL lines in `docs/backends/redis.md` grant every permission that the client uses.
+//! The ACL lines in `docs/backends/sentinel-cluster.md` grant every permission that the client uses.
 
 use quorumlock::{NodeState, Once};
 use tokio::time::timeout;
@@ -12,7 +12,7 @@ use crate::{
 };
 
 fn create_documented_user(servers: &[Server], user: &str) {
-    let docs = include_str!("../../docs/backends/redis.md");
+    let docs = include_str!("../../docs/backends/sentinel-cluster.md");
     let prefix = format!("ACL SETUSER {user} ");
     let line =
         docs.lines().find(|line| line.starts_with(&prefix)).expect("the ACL line in the docs");

@@ -17,7 +17,7 @@ fn code_spans(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
 
-/// Returns the "Held by" cell of each row.
+/// Returns the cell of each row that names its code.
 fn rows(guide: &str) -> BTreeMap<&str, &str> {
     let rows = guide.lines().filter_map(|line| {
         let mut cells = line.strip_prefix("| ")?.split(" | ");
@@ -59,14 +59,10 @@ fn guide_names_only_existing_code() {
     assert_eq!(unknown, ["FuturesUnordered"]);
 }
 
-fn is_named(site: &Site<'_>, held_by: &str) -> bool {
-    let source = site.source;
-    code_spans(held_by).any(|name| {
-        let is_function =
-            site.function().is_some_and(|function| name.rsplit("::").next() == Some(function.name));
-        source.path.starts_with(Path::new(REDIS).join(name))
-            || (is_function && defines(&source.text, name))
-    })
+fn is_named(site: &Site<'_>, folders: &str) -> bool {
+    let path = &site.source.path;
+    code_spans(folders)
+        .any(|name| path.starts_with(name) || path.starts_with(Path::new(REDIS).join(name)))
 }
 
 #[test]

@@ -255,6 +255,7 @@ impl LockerBuilder {
     ///
     /// Unless all programs and locks use the same TTL, set this to the longest TTL in use, and do
     /// so in **every** program, including the CLI. Otherwise a Redis restart can allow two holders.
+    /// There is no separate quarantine for short TTLs, because `extend` can lengthen any lock.
     ///
     /// **When this option is set explicitly, a Redis, PostgreSQL or MySQL server grants no locks for this long
     /// after every possible data loss.** With a single server, that is an outage, which `quorumlock fleet

@@ -34,7 +34,24 @@ impl Limit {
 
 /// Returns a verdict for each target that was measured.
 pub fn check(data: &Dataset) -> Vec<String> {
-    [relative(data), absolute(data)].concat()
+    let regressions = regressions(data).into_iter().map(|row| format!("regression: {row}"));
+    [relative(data), absolute(data), regressions.collect()].concat()
+}
+
+/// Describes each workload whose CPU time or instructions are 10% above the previous release's.
+pub fn regressions(data: &Dataset) -> Vec<String> {
+    let mut rows = Vec::new();
+    for scenario in [network::NAME, uncontended::NAME, counts::NAME] {
+        for row in data.settings(scenario) {
+            for metric in [CLIENT_CPU, SERVER_CPU, INSTRUCTIONS] {
+                let ratio = data.relative(scenario, row, metric, OURS, Kind::Previous.name());
+                if let Some(ratio) = ratio.filter(|ratio| ratio.median > 1.1) {
+                    rows.push(format!("{scenario}, {row}, {}: {ratio}", metric.name));
+                }
+            }
+        }
+    }
+    rows
 }
 
 fn relative(data: &Dataset) -> Vec<String> {
@@ -60,13 +77,6 @@ fn relative(data: &Dataset) -> Vec<String> {
     add(network::NAME, &setting(1, 1), PAIRS, dropped, rslock, AtLeast(1.8));
     add(network::NAME, &setting(1, 1), PAIRS, OURS, rslock, AtLeast(0.93));
     add(network::NAME, network::UNEVEN, PAIRS, OURS, rslock, AtLeast(1.5));
-    for scenario in [network::NAME, uncontended::NAME, counts::NAME] {
-        for row in data.settings(scenario) {
-            for metric in [CLIENT_CPU, SERVER_CPU, INSTRUCTIONS] {
-                add(scenario, row, metric, OURS, Kind::Previous.name(), AtMost(1.1));
-            }
-        }
-    }
     add(postgres::NAME, postgres::UNCONTENDED, PAIRS, on_runtime, UPDATE, AtLeast(0.9));
     for store in [stores::SQLITE, stores::MYSQL] {
         add(stores::NAME, store, PAIRS, OURS, UPDATE, AtLeast(0.5));

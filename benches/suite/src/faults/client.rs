@@ -64,22 +64,24 @@ impl<'a> Client<'a> {
     /// Updates the counter under the lock, and returns how long it waited for the lock.
     pub fn update(&self, work: Work) -> Duration {
         let started = Instant::now();
-        let mut wait = None;
+        let mut wait = LIMIT;
+        let mut has_written = false;
         let update = async |token| {
-            wait = Some(started.elapsed());
+            wait = started.elapsed();
             let section = self.history.read(token);
             match work {
                 Work::Await(time) => sleep(time).await,
                 Work::Freeze(time) => thread::sleep(time),
             }
             section.write();
+            has_written = true;
         };
         self.run_under_lock(self.name, update);
 
-        if wait.is_none() {
-            self.history.record_wait(LIMIT);
+        if !has_written {
+            self.history.record_failure();
         }
-        wait.unwrap_or(LIMIT)
+        wait
     }
 
     /// Updates the counter repeatedly, and records each wait.

@@ -21,6 +21,8 @@ struct Log {
     events: Vec<Event>,
     /// The fencing token of each section, or 0 if its library has none.
     tokens: Vec<u64>,
+    /// The updates that were cancelled, or never got the lock.
+    failed: usize,
     longest_wait: Duration,
 }
 
@@ -33,6 +35,7 @@ pub struct Outcome {
     pub lost: usize,
     /// The lost updates of a counter that rejects a token below the largest that it has seen.
     pub lost_with_fence: usize,
+    pub failed: usize,
     pub longest_wait: Duration,
 }
 
@@ -60,17 +63,22 @@ impl History {
         !self.log().tokens.is_empty()
     }
 
+    pub fn record_failure(&self) {
+        self.log().failed += 1;
+    }
+
     pub fn record_wait(&self, wait: Duration) {
         let mut log = self.log();
         log.longest_wait = log.longest_wait.max(wait);
     }
 
     pub fn outcome(&self) -> Outcome {
-        let Log { events, tokens, longest_wait } = &*self.log();
+        let Log { events, tokens, failed, longest_wait } = &*self.log();
         Outcome {
             has_overlap: has_overlap(events),
             lost: lost_updates(events, &vec![0; tokens.len()]),
             lost_with_fence: lost_updates(events, tokens),
+            failed: *failed,
             longest_wait: *longest_wait,
         }
     }

@@ -28,7 +28,8 @@ const BEYOND_TTL: Duration = TTL.saturating_add(Duration::from_secs(2));
 /// Less than the half TTL for which quorumlock's holders may stall.
 const BRIEF_FREEZE: Duration = Duration::from_secs(4);
 const DOWNTIME: Duration = Duration::from_secs(1);
-const NODE_FREEZE: Duration = Duration::from_secs(3);
+/// Lets the requests that follow a grant finish before the fault.
+const SETTLING_TIME: Duration = Duration::from_millis(300);
 const CLOCK_JUMP_MS: i64 = 60_000;
 const CONTENDERS: usize = 10;
 const CONTEST_TIME: Duration = Duration::from_secs(6);
@@ -73,8 +74,8 @@ impl Fault {
             }
             Self::UnobservedRestartOfExistingFleet => "The same, with `existing_fleet()`",
             Self::FrozenHolder => "The holder is frozen for 12 s",
-            Self::FrozenNode => "A node is frozen for 3 s",
-            Self::Contention => "Ten clients contend, and hold for 100 ms",
+            Self::FrozenNode => "A node is frozen for 4 s, across a renewal",
+            Self::Contention => "Ten clients contend for 6 s, and hold for 100 ms",
             Self::ClockJump => "A node's clock jumps a minute forward, 2 s before the write",
             Self::ClockJumpAfterMissedGrant => "The same; another node refused the grant",
         }
@@ -118,6 +119,16 @@ impl Fault {
         }
     }
 
+    /// A client of distributed-lock-redis could not connect to a frozen node.
+    fn while_rivals_wait(self, servers: &[Server]) {
+        if self == Self::FrozenNode {
+            thread::sleep(DOWNTIME);
+            servers[0].freeze();
+            thread::sleep(BRIEF_FREEZE);
+            servers[0].thaw();
+        }
+    }
+
     fn after_grant(self, servers: &[Server]) {
         let restart = |server: &Server| {
             server.kill();
@@ -125,18 +136,13 @@ impl Fault {
             server.restart();
         };
         match self {
-            Self::LongWork | Self::FrozenHolder | Self::Contention => {}
+            Self::LongWork | Self::FrozenHolder | Self::FrozenNode | Self::Contention => {}
             Self::Restart | Self::UnobservedRestart | Self::UnobservedRestartOfExistingFleet => {
                 restart(&servers[0]);
             }
             Self::RestartAfterMissedGrant => {
                 servers[2].restart();
                 restart(&servers[0]);
-            }
-            Self::FrozenNode => {
-                servers[0].freeze();
-                thread::sleep(NODE_FREEZE);
-                servers[0].thaw();
             }
             Self::ClockJump => servers[0].jump(CLOCK_JUMP_MS),
             Self::ClockJumpAfterMissedGrant => {
@@ -214,6 +220,7 @@ impl Trial {
             }
 
             // 2. The fault occurs.
+            thread::sleep(SETTLING_TIME);
             fault.after_grant(&self.servers);
 
             // 3. A new client of each library requests the same lock.
@@ -224,6 +231,7 @@ impl Trial {
                     scope.spawn(move || self.connect(library).probe(goes_on));
                 }
             }
+            fault.while_rivals_wait(&self.servers);
             let results: Vec<_> = rivals.into_iter().map(ScopedJoinHandle::join).collect();
             is_running.store(false, Relaxed);
             assert!(results.iter().all(Result::is_ok), "a client panicked");

@@ -2,25 +2,28 @@
 
 use crate::{
     dataset::{Dataset, Metric},
-    faults::{self, KINDS, LIMIT, LOST, LOST_WITH_FENCE, NAME, OUTAGE, OVERLAP},
+    faults::{self, FAILED, KINDS, LIMIT, LOST, LOST_WITH_FENCE, NAME, OUTAGE, OVERLAP},
     locker::Kind,
 };
 
 const ABOUT: &str = "\
-`benches/run faults`: in each trial, three libraries share real servers on loopback, with a TTL of 10 s and otherwise default settings. \
-Each renews its lock and cancels its work after a loss, as its documentation recommends: quorumlock with `run`, rslock with `using`, and distributed-lock-redis with `lost_token`. \
-A holder reads a counter, and writes it 6 s later unless stated. The fault occurs in between, and a new client then requests the same lock. \
+`benches/run faults`: in each trial, three libraries share real servers on loopback, with a TTL of 10 s. \
+Each is used as its documentation recommends, and cancels its work when a renewal fails: quorumlock with `run` and distributed-lock-redis with `lost_token`, which renew every 3.3 s, and rslock with `using`, which renews after 9.4 s. \
+A holder reads a counter, and writes it 6 s later unless stated. In between, the fault occurs and a new client requests the same lock. \
 Each client has one thread, and is frozen by blocking that thread.";
 
 const NOTES: &str = "\
-Only quorumlock issues fencing tokens, so only it has a column for a counter that checks them. The fence does not prevent an overlap; it rejects the earlier holder's write. \
-With a URL, distributed-lock-redis does not reconnect to a restarted node. It also keeps the keys of a failed attempt, which can block the next one, and has no waiting, so its clients retry within 200 ms, as rslock's do.";
+Only quorumlock issues fencing tokens, so only it has a column for a counter that checks them. The fence does not prevent an overlap; it rejects the earlier holder's write.
+
+distributed-lock-redis runs with its default timeouts, scaled from its TTL of 30 s, and our retry loop, because it does not wait. \
+With a URL, it does not reconnect to a restarted node. On a quorum, the keys of a failed attempt can block the next one, and its renewal task sometimes panics.";
 
 pub fn section(data: &Dataset) -> Option<String> {
     let trials = data.of(NAME).next()?.samples.len();
     let legend = format!(
-        "Each cell covers {trials} trials. It shows **the trials with two clients in the critical section / the lost updates / the longest outage**. \
-         The outage is the longest wait for a free lock or, under contention, for the contended one."
+        "Each cell covers {trials} trials, and shows **the trials with two clients in the critical section / the lost updates / the failed updates / the longest outage**. \
+         An update fails if it is cancelled, or if it waits for {} s. The outage is the longest wait for a free lock. Under contention, it is the longest wait for that lock, which the end of the trial cuts short.",
+        LIMIT.as_secs()
     );
     Some([ABOUT, &legend, &table(data)?, NOTES].join("\n\n"))
 }
@@ -51,9 +54,10 @@ fn total(data: &Dataset, row: &str, metric: Metric, kind: Kind) -> Option<f64> {
 fn results(data: &Dataset, row: &str, kind: Kind) -> Option<String> {
     let overlaps = total(data, row, OVERLAP, kind)?;
     let lost = total(data, row, LOST, kind)?;
+    let failed = total(data, row, FAILED, kind)?;
     let outage = match data.get(NAME, row, OUTAGE.name, kind.name())?.spread().high {
         seconds if seconds >= LIMIT.as_secs_f64() => format!(">{}", LIMIT.as_secs()),
         seconds => format!("{seconds:.1}"),
     };
-    Some(format!("{overlaps} / {lost} / {outage} s").replace(' ', "\u{a0}"))
+    Some(format!("{overlaps} / {lost} / {failed} / {outage} s").replace(' ', "\u{a0}"))
 }

@@ -11,8 +11,10 @@ use crate::{
     charts::{self, Svg},
     dataset::Dataset,
     error::Failure,
+    locker::Kind,
     network,
     results::{FILE, Run},
+    targets,
 };
 
 mod faults;
@@ -28,7 +30,7 @@ A *pair* is one acquisition and release, with one `.await` in between. Unless st
 `acquire` stands for the unfenced `acquire` and `release` on a reused name, and rslock for its `acquire` and `release`, which issue no token.
 
 Clients and servers share [one machine](#method), so ratios are more meaningful than absolute figures. A column headed *× name* divides quorumlock's result by that alternative's.
-Parentheses hold the range over all rounds. A result that varied more than twofold shows only its range.";
+Figures are medians. Ratios and the first table add the range over all rounds, and show only that range if it is more than twofold.";
 
 /// Returns the table of one scenario, without its description.
 pub fn table(data: &Dataset, scenario: &str) -> Option<String> {
@@ -98,13 +100,19 @@ fn method(data: &Dataset, runs: &[Run]) -> String {
     let disturbed: usize = runs.iter().map(|run| run.disturbed).sum();
     write!(
         text,
-        "\n\nOn Redis, a round is repeated if other programs or the hypervisor used over 5% of a \
+        "\n\nWhen speed is compared with rslock, a round is repeated if other programs or the hypervisor used over 5% of a \
          core; {disturbed} had such load in every attempt."
     )
     .ok();
     let errors = data.of(network::NAME).filter(|figure| figure.metric == network::ERROR.name);
     if let Some(error) = errors.map(|figure| figure.spread().high).reduce(f64::max) {
         write!(text, " The largest error of a calibrated round trip was {error:.1}%.").ok();
+    }
+    if data.figures.iter().any(|figure| figure.subject == Kind::Previous.name()) {
+        let rows = targets::regressions(data);
+        let rows = if rows.is_empty() { "none".to_owned() } else { rows.join("; ") };
+        write!(text, " Workloads that cost 10% more CPU than in the previous release: {rows}.")
+            .ok();
     }
     format!("{text}\n\nAll scenarios ran on a {}", runs[0].environment)
 }

@@ -9,7 +9,7 @@ use crate::{
 };
 
 pub const ABOUT: &str = "\
-From the scenarios `network` and `timeline`. A quorum adds little latency, because the client sends to all nodes at once and waits for a majority. \
+The speed figures come from the scenario `network`, with a 1 ms round trip, and the outage from `timeline`. A quorum adds little latency, because the client sends to all nodes at once and waits for a majority. \
 Its throughput is understated here, because all nodes share the client's cores.";
 
 pub const OUTAGE: &str = "\
@@ -50,6 +50,6 @@ pub fn table(data: &Dataset) -> Option<String> {
         ),
     ];
     let lines: Vec<_> = lines.into_iter().flatten().collect();
-    let head = "| 1 ms round trip | 1 node | 3 nodes | 5 nodes |\n|---|--:|--:|--:|";
+    let head = "| Measurement | 1 node | 3 nodes | 5 nodes |\n|---|--:|--:|--:|";
     (!lines.is_empty()).then(|| format!("{head}\n{}", lines.join("\n")))
 }

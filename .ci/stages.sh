@@ -55,9 +55,13 @@ stage_changed() {
                 ;;
             etcd) tests+=' | binary(etcd) | test(/etcd/)' deployments+=,etcd ;;
             postgres) tests+=' | binary(postgres) | test(/postgres|pgbouncer/)' deployments+=,postgres ;;
-            store) tests+=' | binary(/^(stores|search)$/) | test(/mysql|sqlite/)' deployments+=,mariadb,sqlite ;;
+            store) tests+=' | binary(/^(stores|sim|search)$/) | test(/mysql|sqlite/)' deployments+=,mariadb,sqlite ;;
             cli) tests+=' | binary(cli) | kind(bin) | test(/^(cli|verify|messages)::|::cli::/)' ;;
-            consul | kubernetes | zookeeper) step "stores/$component/tests/run" ;;
+            consul | kubernetes | zookeeper)
+                step "stores/$component/tests/run"
+                step env CHAOS_SECONDS=60 "stores/$component/tests/run" chaos
+                ;;
+            alerts) step tests/alerts/run ;;
             benchmarks) stage_benchmarks ;;
         esac
     done

@@ -61,6 +61,13 @@ jobs:
       - run: rustup toolchain install stable --profile minimal --component rustfmt,clippy
       - run: rustup default stable
       - run: .ci/run ${{ matrix.stage }}
+      # A search that passes can still leave findings to diagnose.
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with:
+          name: histories-${{ matrix.stage }}
+          path: target/fault-search
+          if-no-files-found: ignore
 
   # Clocks and timers differ between platforms, so run the tests that need no server on each.
   # Once this job has passed, update "Supported platforms" in docs/upgrading.md.

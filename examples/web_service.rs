@@ -247,11 +247,11 @@ async fn adjust(connection: &mut PgConnection, account: i64, change: i64) -> Res
 /// Sends receipts while this replica leads. If leadership is lost, `lead_with` cancels the closure
 /// and campaigns again.
 async fn relay_outbox(locker: &Locker, pool: &PgPool, stop: impl Future) -> Result<(), LeadError> {
-    let step = Mutex::new(());
+    let busy = Mutex::new(());
     let leader = locker.lead_with("outbox", async |term| {
         println!("became the leader with token {}", term.token());
         loop {
-            let in_step = step.lock().await;
+            let in_step = busy.lock().await;
             if let Err(error) = send_receipts(pool, term.token()).await {
                 eprintln!("cannot send receipts: {error:?}");
             }
@@ -262,7 +262,7 @@ async fn relay_outbox(locker: &Locker, pool: &PgPool, stop: impl Future) -> Resu
     tokio::select! {
         result = leader => result,
         // The leader finishes its step first, and a follower leaves at once.
-        _ = stop.then(|_| timeout(DRAIN_TIMEOUT, step.lock())) => Ok(()),
+        _ = stop.then(|_| timeout(DRAIN_TIMEOUT, busy.lock())) => Ok(()),
     }
 }
 

@@ -75,12 +75,11 @@ impl Spawner {
 
     /// Spawns tasks of the same process on the caller's runtime.
     pub(crate) fn for_caller(&self) -> Self {
-        Self {
-            runtime: Handle::current(),
-            thread: None,
-            dispatch: current_dispatch(),
-            ..self.clone()
-        }
+        let mut spawner = self.clone();
+        spawner.runtime = Handle::current();
+        spawner.thread = None;
+        spawner.dispatch = current_dispatch();
+        spawner
     }
 
     /// Spawns tasks that are paused while `gate` is closed.

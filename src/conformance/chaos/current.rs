@@ -18,13 +18,13 @@ pub(super) async fn lead_partitions(
 ) -> Result<(), LeadError> {
     // The workload is not `Send`, so each task lends it the guard, as it would to a blocking task.
     let (sender, terms) = mpsc::unbounded();
-    let lend = async move |guard, _| {
+    let owning = async move |guard, _| {
         let (finish, finished) = oneshot::channel::<()>();
         sender.unbounded_send((guard, finish)).ok();
         finished.await
     };
     let partitions = Partitions::new(count).drain_timeout(Duration::from_secs(2));
-    let lead = locker.lead_partitions_until(name, partitions, sleep(duration), lend);
+    let lead = locker.lead_partitions_until(name, partitions, sleep(duration), owning);
 
     let work = terms.for_each_concurrent(None, async |(guard, finish)| {
         let is_finished =

@@ -177,11 +177,11 @@ impl Balancer {
         timeout(limit, join(self.membership.leave(), ends)).await.ok();
 
         for (partition, term) in &self.terms {
-            if !term.ended.is_cancelled() && !term.is_lost() {
+            if !term.ended.is_cancelled() {
                 tracing::warn!(
                     name = self.lock_of(*partition),
-                    "the drain timeout has elapsed, but the partition's work is blocked; it keeps \
-                     its lock until it returns or the client shuts down"
+                    "the drain timeout has elapsed, but the partition's work is blocked; a \
+                     shutdown will release its lock while it still runs"
                 );
             }
         }
@@ -223,7 +223,9 @@ impl Balancer {
         let plan = self.planner.plan(share, self.leading(), now);
 
         self.give_up_all_but(plan.target);
-        if plan.should_rejoin && self.has_room() {
+        // Rejoining interrupts adopted work, in vain while this replica's old work still blocks it.
+        let is_blocked = self.terms.values().any(Handle::is_lost);
+        if plan.should_rejoin && self.has_room() && !is_blocked {
             self.planner.rejoined();
             self.membership.leave().await;
             return self.membership.join().await;
@@ -293,12 +295,12 @@ impl Balancer {
             guard: Arc::new(PartitionGuard {
                 guard,
                 stop,
+                polls: Arc::clone(&handle.polls),
                 _ended: handle.ended.clone().drop_guard(),
             }),
             partition,
             drain_timeout: self.drain_timeout,
             draining: self.draining.clone(),
-            polls: Arc::clone(&handle.polls),
         };
         self.terms.insert(partition, handle);
         self.planner.taken(partition);
@@ -309,10 +311,13 @@ impl Balancer {
         let limit = self.drain_timeout.max(self.ttl);
         for (partition, term) in &mut self.terms {
             let is_stuck = term.blocked_for() >= limit || term.is_overdue(self.drain_timeout);
-            if !is_stuck || term.is_lost() || mem::replace(&mut term.has_warned, true) {
+            if !is_stuck || mem::replace(&mut term.has_warned, true) {
                 continue;
             }
-            let problem = if term.has_started() {
+            let problem = if term.is_lost() {
+                "the partition's work has lost its lock, but has not returned; this replica cannot \
+                 lead the partition until it does"
+            } else if term.has_started() {
                 "the partition's work is blocked, and keeps its lock until it yields or drops its \
                  guard; check it for a synchronous call that hangs"
             } else {

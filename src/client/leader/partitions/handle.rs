@@ -64,7 +64,7 @@ impl Handle {
         }
     }
 
-    /// How long the work has run without yielding, or has waited to start.
+    /// How long the work has run without yielding or checking its signal, or has waited to start.
     pub(super) fn blocked_for(&self) -> Duration {
         self.blocked_for
     }

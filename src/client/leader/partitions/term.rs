@@ -35,6 +35,8 @@ use crate::{
 pub struct PartitionGuard {
     pub(super) guard: FencedGuard,
     pub(super) stop: CancellationToken,
+    /// Incremented before and after each poll of the work.
+    pub(super) polls: Arc<AtomicU64>,
     /// Tells the balancer that the term has ended.
     pub(super) _ended: DropGuard,
 }
@@ -47,6 +49,8 @@ impl PartitionGuard {
     /// Also returns `true` once the lock is lost or the work is cancelled, so that blocking code stops too.
     #[must_use]
     pub fn is_stop_requested(&self) -> bool {
+        // Work that checks the signal can react to it, so it does not count as blocked.
+        self.polls.fetch_add(2, Ordering::Relaxed);
         self.stop.is_cancelled() || self.guard.is_lost()
     }
 
@@ -74,8 +78,6 @@ pub(super) struct Term {
     pub(super) partition: usize,
     pub(super) drain_timeout: Duration,
     pub(super) draining: CancellationToken,
-    /// Incremented before and after each poll of the work.
-    pub(super) polls: Arc<AtomicU64>,
 }
 
 impl Term {
@@ -122,9 +124,9 @@ impl Term {
         // replica that takes this one over.
         let mut working = pin!(AssertUnwindSafe(working).catch_unwind());
         let counted = poll_fn(|context| {
-            self.polls.fetch_add(1, Ordering::Relaxed);
+            self.guard.polls.fetch_add(1, Ordering::Relaxed);
             let poll = working.as_mut().poll(context);
-            self.polls.fetch_add(1, Ordering::Relaxed);
+            self.guard.polls.fetch_add(1, Ordering::Relaxed);
             poll
         });
 

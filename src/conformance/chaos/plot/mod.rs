@@ -122,7 +122,8 @@ fn summary(history: &History, scale: Scale) -> Section {
     for (_, from, to) in outages(history) {
         row.lane(0).paint(scale.pixels(from, to), Paint::Outage);
     }
-    for (pixels, _) in Vec::from_iter(row.lane(0).runs()) {
+    let runs: Vec<_> = row.lane(0).runs().collect();
+    for (pixels, _) in runs {
         let caption = format!("{} s", scale.seconds(&pixels));
         if svg::text_width(&caption) < pixels.len() {
             row.captions.insert(pixels.start, caption);

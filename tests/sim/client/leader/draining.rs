@@ -183,7 +183,7 @@ async fn replicas_of_both_methods_share_the_partitions() {
     let starts = Mutex::new(0);
     let mut borrowing = Box::pin(locker.lead_partitions("orders", 8, async |_, _| {
         *starts.lock().unwrap() += 1;
-        pending().await
+        pending::<()>().await;
     }));
     timeout(MINUTE, &mut borrowing).await.unwrap_err();
     assert_eq!((draining.started(), *starts.lock().unwrap()), (4, 4));

@@ -81,8 +81,9 @@ async fn dropping_the_future_aborts_the_work_and_releases_its_locks() {
     let captured = Arc::new(());
     let owned = Arc::clone(&captured);
     let replica = spawn_replica(&locker, Partitions::new(4), async move |_, _| {
-        let _owned = owned;
-        pending().await
+        pending::<()>().await;
+        drop(owned);
+        Ok(())
     });
     sleep(START_TIME).await;
     assert_eq!(held_partitions(&locker).await, 4);
@@ -174,19 +175,19 @@ async fn stop_is_requested_as_soon_as_the_lock_is_lost_or_the_future_is_dropped(
             leak.send(term).unwrap();
             pending::<Result<(), Infallible>>().await
         };
-        let mut lead = Box::pin(locker.lead_partitions_until(
+        let mut leading = Box::pin(locker.lead_partitions_until(
             "orders",
             Partitions::new(1),
             pending::<()>(),
             work,
         ));
-        timeout(START_TIME, &mut lead).await.unwrap_err();
+        timeout(START_TIME, &mut leading).await.unwrap_err();
         let clone = clones.try_recv().unwrap();
         assert!(!clone.is_stop_requested());
 
         // The term's task does not run between these steps and the assertion.
         if is_dropped {
-            drop(lead);
+            drop(leading);
         } else {
             cluster.freeze(0);
             pin!(tokio::time::advance(2 * DEFAULT_TTL)).now_or_never();
@@ -197,7 +198,7 @@ async fn stop_is_requested_as_soon_as_the_lock_is_lost_or_the_future_is_dropped(
 }
 
 #[tokio::test(start_paused = true)]
-async fn term_that_outlasts_its_lock_does_not_count_towards_the_share() {
+async fn term_that_outlasts_its_lock_is_reported_and_interrupts_no_other() {
     let logs = Logs::default();
     let _capture = logs.capture_warnings();
     let (_cluster, first, second) = two_clients(1).await;
@@ -206,15 +207,24 @@ async fn term_that_outlasts_its_lock_does_not_count_towards_the_share() {
         leak.send((partition, Arc::downgrade(&term))).unwrap();
         idle(term, partition).await
     });
-    spawn_replica(&second, Partitions::new(2), idle);
+    let (started, starts) = unbounded_channel();
+    spawn_replica(&second, Partitions::new(2), async move |term, partition| {
+        started.send(partition).unwrap();
+        idle(term, partition).await
+    });
     let (partition, term) = clones.recv().await.unwrap();
     let _blocked = term.upgrade().unwrap();
 
     let lock = format!("orders#partition-{partition}");
     second.revoke(&lock, &second.holder(&lock).await.unwrap().unwrap()).await.unwrap();
-    sleep(5 * MINUTE).await;
+    sleep(MINUTE).await;
     assert_eq!(held_partitions(&first).await, 2);
-    assert!(!logs.messages().concat().contains("keeps its lock"), "{:?}", logs.messages());
+    let warnings = logs.messages().concat();
+    assert!(warnings.contains("has lost its lock") && !warnings.contains("keeps"), "{warnings}");
+
+    let settled = starts.len();
+    sleep(3 * MINUTE).await;
+    assert!(settled <= 2 && starts.len() == settled, "{settled}, then {}", starts.len());
 }
 
 #[tokio::test(start_paused = true)]

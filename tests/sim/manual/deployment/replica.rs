@@ -77,17 +77,17 @@ async fn job(locker: Locker, journal: Journal, stop: CancellationToken) -> Outco
 }
 
 async fn leader(locker: Locker, journal: Journal, stop: CancellationToken) -> Outcome {
-    let step = Mutex::new(());
+    let busy = Mutex::new(());
     let leading = locker.lead_with("outbox-relay", async |_| {
         loop {
             sleep(IDLE_TIME).await;
-            let _step = step.lock().await;
+            let _busy = busy.lock().await;
             journal.work("leader", None, STEP_TIME).await;
         }
     });
     let drained = async {
         stop.cancelled().await;
-        timeout(Duration::from_secs(25), step.lock()).await
+        timeout(Duration::from_secs(25), busy.lock()).await
     };
     tokio::select! {
         result = leading => Ok(result?),

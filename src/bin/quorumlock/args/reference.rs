@@ -32,7 +32,7 @@ Terminals: On a terminal, the command stays in the caller's process group, so pa
 prompts, Ctrl-C, fg and bg work as usual. A signal that is sent to that whole group, as by kill \
 %1, reaches the command twice. Without a terminal, the command has its own group. If Ctrl-C ends \
 the command, quorumlock releases the lock and then dies of SIGINT, which stops a calling shell \
-script. Ctrl-Z also suspends renewal, so resume within half the TTL.
+script. Ctrl-Z also suspends renewal, so resume within a third of the TTL.
 
 Termination: Descendants are terminated even in other process groups and sessions. If the \
 command exits but leaves processes running, they receive SIGTERM after a quarter of the TTL, \

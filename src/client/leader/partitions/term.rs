@@ -31,6 +31,9 @@ use crate::{
 ///
 /// The partition is neither released nor started again until every clone of its `Arc` has been
 /// dropped. To store it elsewhere, use [`Arc::downgrade`].
+///
+/// Once the work has been cancelled, [`lost`](crate::LockGuard::lost) resolves too, so that the tasks
+/// with a clone stop. [`is_lost`](crate::LockGuard::is_lost) stays `false` while they keep the lock.
 #[derive(Debug)]
 pub struct PartitionGuard {
     pub(super) guard: FencedGuard,

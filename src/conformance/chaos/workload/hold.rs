@@ -60,12 +60,14 @@ impl<'a> Hold<'a> {
         Self::new(client, guard, lock, Some(guard.token().get()), since)
     }
 
-    /// Relies on the guard for this long, or until it is lost.
+    /// Relies on the guard for this long, or until it signals a loss.
     pub(super) async fn keep(&mut self, duration: Duration) {
         let end = Instant::now() + duration;
         let interval = self.client.plan().ttl / 10;
-        while Instant::now() < end && !self.guard.is_lost() {
-            timeout(interval.min(end - Instant::now()), self.guard.lost()).await.ok();
+        while Instant::now() < end {
+            if timeout(interval.min(end - Instant::now()), self.guard.lost()).await.is_ok() {
+                return;
+            }
 
             let now = self.client.now();
             let remaining = self.guard.remaining();

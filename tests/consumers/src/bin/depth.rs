@@ -3,6 +3,13 @@
 //!
 //! rustc caches the layouts of futures in the order of their declaration, so callers must be declared
 //! before the functions that they call.
+#![allow(
+    let_underscore_drop,
+    clippy::all,
+    clippy::pedantic,
+    clippy::restriction,
+    reason = "the program only names futures, and discards their results"
+)]
 
 use std::{future::pending, hint::black_box, ops::ControlFlow, time::Duration};
 

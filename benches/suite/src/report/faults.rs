@@ -9,14 +9,14 @@ use crate::{
 const ABOUT: &str = "\
 `benches/run faults`: in each trial, three libraries share real servers on loopback, with a TTL of 10 s. \
 Each is used as its documentation recommends, and cancels its work when a renewal fails: quorumlock with `run` and distributed-lock-redis with `lost_token`, which renew every 3.3 s, and rslock with `using`, which renews after 9.4 s. \
-A holder reads a counter, and writes it 6 s later unless stated. In between, the fault occurs and a new client requests the same lock. \
+A holder reads a counter, and writes it 6 s later unless stated, which is before rslock's first renewal could reveal a fault. In between, the fault occurs and a new client requests the same lock. \
 Each client has one thread, and is frozen by blocking that thread.";
 
 const NOTES: &str = "\
 Only quorumlock issues fencing tokens, so only it has a column for a counter that checks them. The fence does not prevent an overlap; it rejects the earlier holder's write.
 
 distributed-lock-redis runs with its default timeouts, scaled from its TTL of 30 s, and our retry loop, because it does not wait. \
-With a URL, it does not reconnect to a restarted node. On a quorum, the keys of a failed attempt can block the next one, and its renewal task sometimes panics.";
+With a URL instead of your own fred client, it does not reconnect to a restarted node, which explains its outages after restarts. On a quorum, the keys of a failed attempt can block the next one, and its renewal task sometimes panics, which counts as a lost lock.";
 
 pub fn section(data: &Dataset) -> Option<String> {
     let trials = data.of(NAME).next()?.samples.len();

@@ -207,10 +207,11 @@ async fn term_that_outlasts_its_lock_is_reported_and_interrupts_no_other() {
         leak.send((partition, Arc::downgrade(&term))).unwrap();
         idle(term, partition).await
     });
-    let (started, starts) = unbounded_channel();
+    let (stopped, mut stops) = unbounded_channel();
     spawn_replica(&second, Partitions::new(2), async move |term, partition| {
-        started.send(partition).unwrap();
-        idle(term, partition).await
+        term.stop_requested().await;
+        stopped.send(partition).unwrap();
+        Ok(())
     });
     let (partition, term) = clones.recv().await.unwrap();
     let _blocked = term.upgrade().unwrap();
@@ -222,9 +223,8 @@ async fn term_that_outlasts_its_lock_is_reported_and_interrupts_no_other() {
     let warnings = logs.messages().concat();
     assert!(warnings.contains("has lost its lock") && !warnings.contains("keeps"), "{warnings}");
 
-    let settled = starts.len();
     sleep(3 * MINUTE).await;
-    assert!(settled <= 2 && starts.len() == settled, "{settled}, then {}", starts.len());
+    assert_eq!(stops.try_recv().ok(), None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -198,6 +198,24 @@ async fn stop_is_requested_as_soon_as_the_lock_is_lost_or_the_future_is_dropped(
 }
 
 #[tokio::test(start_paused = true)]
+async fn cancelled_term_signals_a_loss_to_a_clone_that_keeps_its_lock() {
+    let (_cluster, locker) = one_client(1).await;
+    let (leak, mut clones) = unbounded_channel();
+    let replica = spawn_replica(&locker, Partitions::new(1), async move |term, _| {
+        leak.send(term).unwrap();
+        pending().await
+    });
+    let clone = clones.recv().await.unwrap();
+    assert!(timeout(SECS(1), clone.lost()).await.is_err());
+
+    replica.abort();
+    timeout(SECS(1), clone.lost()).await.unwrap();
+    sleep(MINUTE).await;
+    assert!(!clone.is_lost());
+    assert_eq!(held_partitions(&locker).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn term_that_outlasts_its_lock_is_reported_and_interrupts_no_other() {
     let logs = Logs::default();
     let _capture = logs.capture_warnings();

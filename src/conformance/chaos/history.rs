@@ -201,6 +201,8 @@ pub enum Event {
     },
     /// The operator begins a job command, which ends with `Returned`.
     Commanding(Call),
+    /// The client begins to lead partitions, which ends with `Returned`.
+    JoiningPartitions,
     FaultBegan {
         id: Id,
         fault: Fault,

@@ -1,9 +1,11 @@
 //! Compares the requests during each long outage of all clients with what the clients were doing.
 
+use std::collections::BTreeSet;
+
 use super::{
     super::{
         fault::Effect,
-        history::{Entry, Event, History, Micros, SECOND},
+        history::{Call, Entry, Event, History, Micros, SECOND},
         plan::Recipe,
     },
     Facts, Finding, Rule,
@@ -18,6 +20,8 @@ const RETRIES_PER_SECOND: usize = 5;
 const POLLS_PER_SECOND: usize = 10;
 /// The same for a held lock, whose renewal never pauses.
 const RENEWALS_PER_SECOND: usize = 20;
+/// A replica that leads partitions holds these locks, but gets no guards for them.
+const LOCKS_PER_MEMBER: usize = 2;
 /// A writer acquires and releases every slot of its lock.
 const REQUESTS_PER_WRITER: usize = 64 * 4;
 /// The additional requests of a client that starts during an outage, until it has slowed down.
@@ -88,8 +92,9 @@ fn request_limit(
     returned_calls: usize,
 ) -> Option<u64> {
     let History { plan, profile, .. } = facts.history;
-    let held_locks =
+    let guards =
         facts.holds.iter().filter(|hold| hold.granted_at < to && hold.held_until > from).count();
+    let held_locks = guards + partition_members(facts, outage, from) * LOCKS_PER_MEMBER;
     let client_lives = facts.faults.lives.values();
     let started_clients =
         client_lives.filter(|life| (outage.from..to).contains(&life.from)).count();
@@ -112,4 +117,20 @@ fn request_limit(
 
     let seconds = usize::try_from((to - from).div_ceil(SECOND)).ok()?;
     u64::try_from((per_second * seconds + one_off) * profile.nodes).ok()
+}
+
+/// Counts the clients that began to lead partitions before `outage`, and still did at `time`.
+fn partition_members(facts: &Facts<'_>, outage: &Span, time: Micros) -> usize {
+    let mut members = BTreeSet::new();
+    for entry in facts.entries().filter(|entry| entry.at < time) {
+        if entry.event == Event::JoiningPartitions && entry.at < outage.from {
+            members.insert(entry.client);
+        } else if let Event::Returned { call: Call::Acquire(Recipe::Partitions), .. } = entry.event
+        {
+            members.remove(&entry.client);
+        }
+    }
+
+    let lives = members.iter().filter_map(|client| facts.faults.lives.get(client));
+    lives.filter(|life| life.to > time).count()
 }

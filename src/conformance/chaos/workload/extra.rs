@@ -39,6 +39,7 @@ pub(super) async fn partitions(client: &Client) {
             timeout(duration, lead).await.map_or(Ok(()), |ended| ended.map(drop))
         }
     };
+    client.append(Event::JoiningPartitions);
     client.call(Call::Acquire(Recipe::Partitions), for_a_while).await.ok();
 }
 

@@ -86,8 +86,8 @@ const TABLES: &[Table] = &[
         title: "Many tasks on loopback",
         about: &[
             "without network delay, a pair measures CPU time. The tasks are spread evenly over the clients. Ratios compare pairs per second \
-             or server CPU per pair, for which lower is better. A round ends before its \
-             token counters expire, so it excludes that CPU time, unlike [`memory`](#server-memory).",
+             or server CPU per pair, for which lower is better. On a quorum, a round ends before its \
+             token counters expire, so it excludes that CPU time, unlike [`counts`](#instruction-counts).",
         ],
         columns: &[
             Ours(PAIRS),
@@ -156,8 +156,8 @@ const TABLES: &[Table] = &[
         about: &[
             "one server's `used_memory`, with names of 14 bytes. The first figure is its growth per \
              fenced lock that was just acquired. The others are totals around the given number of \
-             `run` calls at full speed. A token counter outlives its lock by up to \
-             `fence_idle_ttl`, 5 s by default, and the CPU time includes its expiry.",
+             `run` calls at full speed. Unlike a quorum, a single server creates no token \
+             counters for uncontended locks.",
         ],
         columns: &[
             Ours(memory::HELD),

@@ -9,8 +9,8 @@ use crate::{
 };
 
 pub const ABOUT: &str = "\
-The speed figures come from the scenario `network`, with a 1 ms round trip, and the outage from `timeline`. A quorum adds little latency, because the client sends to all nodes at once and waits for a majority. \
-Its throughput is understated here, because all nodes share the client's cores.";
+The speed figures come from the scenario `network`, with a 1 ms round trip, and the outage from `timeline`. \
+A quorum's throughput is understated here, because all nodes share the client's cores.";
 
 pub const OUTAGE: &str = "\
 For the outage, a client requests a free lock every 10 ms, while one node is killed and restarts empty 3 s later. \

@@ -272,7 +272,7 @@ const TABLES: &[Table] = &[
         title: "Eviction",
         about: &[
             "`run` on one server that can evict, and therefore [mirrors](design.md#eviction) every \
-             lock. `volatile-lru` is the default policy of most hosted services.",
+             lock.",
         ],
         columns: &[Ours(PAIRS), Ratio("× `noeviction`", PAIRS, OURS, deployments::PLAIN)],
     },

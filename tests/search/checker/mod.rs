@@ -3,7 +3,7 @@
 mod excuses;
 mod failures;
 
-use std::{collections::BTreeSet, fs, path::Path};
+use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
 use quorumlock::conformance::chaos::{
     Call, ClientId,
@@ -245,23 +245,27 @@ fn locks_are_granted_while_a_quorum_works() {
 
 #[test]
 fn request_limit_counts_the_membership_locks_only_while_they_can_be_held() {
-    // In these 10 s, the plan's three clients may send 150 requests, plus 200 per held lock.
+    // The three clients may send 15 requests per second, plus 20 per held lock.
     let outage = script(1).fault((1_000, 40_000), &[0], &[Stall, Refusal]);
-    let sends = |script: Script, requests| {
-        script.at(20_000, 0, Event::Requests(0)).at(30_000, 0, Event::Requests(requests))
+    let assert_limit = |mut script: Script, ttl_seconds, limit| {
+        script.0.plan.ttl = Duration::from_secs(ttl_seconds);
+        let counted = script.at(20_000, 0, Event::Requests(0));
+        counted.clone().at(30_000, 0, Event::Requests(limit)).violates(&[]);
+        counted.at(30_000, 0, Event::Requests(limit + 1)).violates(&[Rule::BoundedRequests]);
     };
 
+    // The locks expire after the measurement, halfway through it, and before it.
     let member = outage.clone().at(500, 1, Event::JoiningPartitions);
-    sends(member.clone(), 550).violates(&[]);
-    sends(member.clone(), 551).violates(&[Rule::BoundedRequests]);
+    assert_limit(member.clone(), 60, 550);
+    assert_limit(member.clone(), 24, 350);
+    assert_limit(member.clone(), 10, 150);
 
     let call = Call::Acquire(Recipe::Partitions);
     let left = member.clone().returned(5_000, 1, call, Outcome::Ok);
     let stopped = member.at(5_000, 1, Event::Stopping).at(5_001, 1, Event::Exited { error: None });
     let late = outage.at(2_000, 1, Event::JoiningPartitions);
     for script in [left, stopped, late] {
-        sends(script.clone(), 150).violates(&[]);
-        sends(script, 151).violates(&[Rule::BoundedRequests]);
+        assert_limit(script, 60, 150);
     }
 }
 

@@ -92,9 +92,8 @@ fn request_limit(
     returned_calls: usize,
 ) -> Option<u64> {
     let History { plan, profile, .. } = facts.history;
-    let guards =
+    let held_locks =
         facts.holds.iter().filter(|hold| hold.granted_at < to && hold.held_until > from).count();
-    let held_locks = guards + partition_members(facts, outage, from) * LOCKS_PER_MEMBER;
     let client_lives = facts.faults.lives.values();
     let started_clients =
         client_lives.filter(|life| (outage.from..to).contains(&life.from)).count();
@@ -115,8 +114,17 @@ fn request_limit(
         one_off += plan.clients * writers.count() * REQUESTS_PER_WRITER;
     }
 
-    let seconds = usize::try_from((to - from).div_ceil(SECOND)).ok()?;
-    u64::try_from((per_second * seconds + one_off) * profile.nodes).ok()
+    // The membership locks of partitions expire within one TTL of the outage's start.
+    let membership_locks = partition_members(facts, outage, from) * LOCKS_PER_MEMBER;
+    let expiry = to.min(outage.from + facts.ttl);
+    one_off += membership_locks * RENEWALS_PER_SECOND * seconds_between(from, expiry)?;
+
+    u64::try_from((per_second * seconds_between(from, to)? + one_off) * profile.nodes).ok()
+}
+
+/// Rounds up, and returns 0 if `to` is not later than `from`.
+fn seconds_between(from: Micros, to: Micros) -> Option<usize> {
+    usize::try_from(to.saturating_sub(from).div_ceil(SECOND)).ok()
 }
 
 /// Counts the clients that began to lead partitions before `outage`, and still did at `time`.

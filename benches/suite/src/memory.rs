@@ -22,7 +22,7 @@ pub const SETTLED: Metric = Metric::new("8 s later", "kB");
 pub const KEYS: Metric = Metric::new("keys left", "");
 
 const POLICIES: [&str; 2] = ["noeviction", "volatile-lru"];
-/// Longer than the default `fence_idle_ttl`, so that the server can expire the token counters.
+/// Longer than the default `fence_idle_ttl`, so that the server can expire any token counters.
 const SETTLE: Duration = Duration::from_secs(8);
 const TASKS: usize = 500;
 

@@ -90,8 +90,9 @@ impl Locker {
     /// builder's [`wait_timeout`](crate::LockerBuilder::wait_timeout). The lock is renewed in the background until
     /// the guard is released or dropped.
     ///
-    /// Locks are not reentrant: a task that already holds the lock waits like any other caller,
-    /// and times out with the message "held by this client".
+    /// Locks are not reentrant. Under [`run`](Self::run), a wait for the same lock fails at once.
+    /// A task that only holds its guard waits like any other caller, and times out with the
+    /// message "held by this client".
     ///
     /// # Waiting
     ///

@@ -30,7 +30,7 @@ pub(crate) struct Servers {
     /// An empty variable counts as unset. If QUORUMLOCK_NODES replaces the nodes of an explicitly
     /// named file, a notice is printed, and the file's other settings still apply.
     ///
-    /// The trailing newline of password_file is ignored. The file is reread for each new
+    /// The trailing newline of password_file is ignored. A regular file is reread for each new
     /// connection, except on etcd and MySQL, or if any URL has its own password. The boolean
     /// settings and named_nodes apply only to Redis, except that PostgreSQL supports
     /// existing_fleet.

@@ -69,8 +69,8 @@ fn main() -> ExitCode {
         pause: Duration::from_millis(200),
         ..Plan::draw(seed, &[])
     };
-    // Keeps the ledgers contended. Much shorter pauses starve the clients of CPU on two cores.
-    let plan = plan.with_ledger(Duration::from_millis(12));
+    // Keeps the ledgers contended. With pauses of 16 ms, two cores can starve the clients of CPU.
+    let plan = plan.with_ledger(Duration::from_millis(40));
     let Some((mut history, redlock)) = run(&plan) else {
         println!("interrupted; the containers have been removed");
         return ExitCode::from(130);

@@ -86,7 +86,8 @@ impl<'a> Script<'a> {
         let is_trapped = |ledger: &str| {
             bank.try_run(&format!("SISMEMBER {TRAPPED} {ledger}")) == Some(Reply::Int(1))
         };
-        poll(ttl / 2, || LEDGERS.into_iter().all(is_trapped)).await;
+        // Another client may hold a ledger's lock for one and a half TTLs first.
+        poll(ttl * 2, || LEDGERS.into_iter().all(is_trapped)).await;
         let ledgers: Vec<_> = LEDGERS.into_iter().filter(|ledger| is_trapped(ledger)).collect();
         self.print(&format!(
             "client {} is frozen between its read and its write, holding the ledger lock of: {}",

@@ -16,7 +16,8 @@ open file descriptors. Durations look like 500ms, 1.5s, 5min, 1h30m or 1d; case 
 a bare number means seconds.
 
 Forwarded signals: SIGTERM goes to the command and all its descendants. SIGHUP, SIGINT and \
-SIGQUIT go to the command and its descendants in the same process group. SIGUSR1, SIGUSR2, \
+SIGQUIT go to the command and its descendants in the same process group. With --single-child, \
+the descendants receive these four signals only once the command has exited. SIGUSR1, SIGUSR2, \
 SIGALRM, SIGVTALRM, SIGPROF, SIGABRT, SIGWINCH, and on Linux SIGPWR and SIGIO go only to the \
 command. While no command is running, each of these signals except SIGWINCH terminates \
 quorumlock. If a command survives SIGHUP, SIGINT or SIGQUIT and is later terminated because the \

@@ -15,8 +15,9 @@ use crate::duration;
 /// lock expires. The command is terminated even if quorumlock itself is killed. On systems other
 /// than Linux, only the command's process group is terminated.
 ///
-/// Signals sent to quorumlock are forwarded to the command. Background processes that outlive the
-/// command are terminated, except daemons that called setsid.
+/// Termination signals sent to quorumlock are forwarded to the command and its descendants, unless
+/// you pass --single-child. Background processes that outlive the command are terminated, except
+/// daemons that called setsid.
 ///
 /// The command receives the lock name in QUORUMLOCK_NAME and a fencing token in QUORUMLOCK_TOKEN.
 /// The token is greater than that of every earlier holder.
@@ -198,6 +199,7 @@ impl Cron {
 }
 
 #[derive(Args, Debug)]
+#[expect(clippy::struct_field_names, reason = "the fields name the options")]
 pub(crate) struct Hold {
     /// Lock TTL: how long the lock stays held if this machine crashes
     ///
@@ -213,10 +215,21 @@ pub(crate) struct Hold {
     /// running.
     #[arg(long, value_name = "TIME", value_parser = duration::parse_positive)]
     pub(crate) max_hold: Option<Duration>,
+    /// Forward signals only to the command, which then stops its own child processes
+    ///
+    /// Use this for a server with worker processes, such as Celery, whose tasks a signal would
+    /// interrupt. Processes that remain when the command has exited receive the signal then. A lost
+    /// lock and --max-hold still terminate all of them. A terminal still sends Ctrl-C to all of them.
+    ///
+    /// A shell script does not pass signals on, so it must exec its last command.
+    #[arg(long)]
+    pub(crate) single_child: bool,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Watch {
+    #[arg(long)]
+    pub(crate) single_child: bool,
     pub(crate) ttl_ns: u64,
     pub(crate) until_ns: u64,
     pub(crate) max_hold_ns: u64,

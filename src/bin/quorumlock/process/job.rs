@@ -54,6 +54,9 @@ impl Job {
         let times =
             [ttl, until, max_hold].map(|time| time.as_nanos().min(u64::MAX.into()).to_string());
         let configure = |watcher: &mut Command| {
+            if task.hold.single_child {
+                watcher.arg("--single-child");
+            }
             watcher.args(times).arg("--").args(&task.command).env("QUORUMLOCK_NAME", &task.name);
             match token {
                 Some(token) => watcher.env("QUORUMLOCK_TOKEN", token.to_string()),

@@ -92,6 +92,21 @@ impl Scope {
         }
     }
 
+    /// Forwards a signal to the command alone, unless the terminal has already sent it there.
+    pub(super) fn forward_to_command(&self, received: Received, command: Pid) {
+        let has_received = match self {
+            Self::Tree { origin } => {
+                let command = Process::read(command.as_raw_nonzero().get());
+                received.is_from_terminal
+                    && command.is_some_and(|command| command.group == origin.group)
+            }
+            Self::Group { .. } => false,
+        };
+        if !has_received {
+            kill_process(command, received.signal).ok();
+        }
+    }
+
     /// Forwards a signal. `command` is `None` once it has exited.
     pub(super) fn forward(&self, received: Received, command: Option<Pid>, daemons: Daemons) {
         let signal = received.signal;

@@ -54,6 +54,16 @@ struct Watcher {
     daemons: Daemons,
     /// Whether SIGTERM has been sent because of a deadline.
     is_terminating: bool,
+    recipients: Recipients,
+}
+
+/// The processes that receive a forwarded termination signal.
+enum Recipients {
+    All,
+    /// The command. The others receive the `withheld` signals once it has exited.
+    Command {
+        withheld: Vec<Received>,
+    },
 }
 
 /// Runs the command, and reports its outcome to the parent.
@@ -119,6 +129,11 @@ impl Watcher {
             is_cancelled: false,
             daemons: Daemons::Included,
             is_terminating: false,
+            recipients: if arguments.single_child {
+                Recipients::Command { withheld: Vec::new() }
+            } else {
+                Recipients::All
+            },
         }
     }
 
@@ -154,12 +169,20 @@ impl Watcher {
             Request::Forward { signal, is_from_terminal } => {
                 let Some(signal) = Signal::from_named_raw(signal) else { return };
                 self.is_cancelled |= signal == Signal::TERM;
-                self.scope.forward(
-                    Received { signal, is_from_terminal },
-                    self.command,
-                    self.daemons,
-                );
+                self.forward(Received { signal, is_from_terminal });
             }
+        }
+    }
+
+    fn forward(&mut self, received: Received) {
+        match (&mut self.recipients, self.command) {
+            (Recipients::Command { withheld }, Some(command)) => {
+                self.scope.forward_to_command(received, command);
+                if TERMINATION_SIGNALS.contains(&received.signal) && !withheld.contains(&received) {
+                    withheld.push(received);
+                }
+            }
+            _ => self.scope.forward(received, self.command, self.daemons),
         }
     }
 
@@ -187,6 +210,12 @@ impl Watcher {
         // Background processes get one grace period to exit by themselves.
         self.limits.stop(clock::now().saturating_add(self.limits.grace()));
         self.scope.leave();
+
+        if let Recipients::Command { withheld } = &self.recipients {
+            for received in withheld {
+                self.scope.forward(*received, self.command, self.daemons);
+            }
+        }
     }
 
     /// Sends any signals that are due. Breaks once the watcher can exit.

@@ -1,0 +1,59 @@
+//! `--single-child`: a command that stops its own child processes.
+
+use crate::*;
+
+/// A server that stops once the file `finish` exists. Its worker records each signal, and ends with the first.
+const SERVER: &str = r#"
+    sh -c 'trap "echo TERM >worker; exit" TERM; echo $$ >>pids; while :; do sleep 0.05; done' &
+    trap 'echo >draining; until [ -e finish ]; do sleep 0.05; done; exit 0' TERM
+    echo $$ >>pids
+    wait"#;
+
+fn has_file(held: &Held, name: &str) -> bool {
+    held.folder.path().join(name).exists()
+}
+
+fn start_server(fleet: &Fleet, action: &[&str]) -> Held {
+    let folder = tempfile::tempdir().unwrap();
+    let args = [action, &["--", "sh", "-c", SERVER]].concat();
+    let quorumlock = quorumlock(fleet, &args).current_dir(folder.path()).spawn().unwrap();
+    eventually("the server to run", LIMIT, || read_pids(folder.path()).len() == 2);
+    Held { quorumlock, pids: read_pids(folder.path()), folder }
+}
+
+#[test]
+fn descendants_receive_sigterm_only_after_the_command_has_exited() {
+    let fleet = Fleet::start(1);
+    for action in [&["run", "a"][..], &["lead", "b"], &["cron", "c", "* * * * * *"]] {
+        let mut held = start_server(&fleet, &[action, &["--single-child", "--ttl=1m"]].concat());
+        signal(held.quorumlock.id(), Signal::TERM);
+        eventually("the server to drain", LIMIT, || has_file(&held, "draining"));
+        // The worker has had several turns by the time that another command has run.
+        assert!(run(&fleet, &["run", "other", "sleep", "0.2"]).status.success());
+        assert!(!has_file(&held, "worker"), "{action:?}");
+
+        fs::write(held.folder.path().join("finish"), "").unwrap();
+        // Without the forwarded signal, the worker would run for a quarter of the TTL.
+        eventually("the worker's signal", Duration::from_secs(12), || has_file(&held, "worker"));
+        held.status();
+        assert!(!held.runs(), "{action:?}");
+    }
+}
+
+#[test]
+fn descendants_receive_sigterm_at_once_by_default() {
+    let fleet = Fleet::start(1);
+    let held = start_server(&fleet, &["lead", "a"]);
+    signal(held.quorumlock.id(), Signal::TERM);
+    eventually("the worker's signal", LIMIT, || has_file(&held, "worker"));
+}
+
+#[test]
+fn lost_lock_still_terminates_the_descendants() {
+    let fleet = Fleet::start(1);
+    let mut held = start_server(&fleet, &["run", "a", "--single-child"]);
+    fleet[0].command(&["DEL", "quorumlock:lock:a"]);
+    eventually("the worker's signal", LIMIT, || has_file(&held, "worker"));
+    fs::write(held.folder.path().join("finish"), "").unwrap();
+    assert_eq!(held.status(), 70);
+}

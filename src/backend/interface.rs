@@ -16,12 +16,15 @@ use futures::future::BoxFuture;
 
 use super::{headroom::Headroom, loss::Expiring, slot_turns::SlotTurns, status::StatusReceiver};
 use crate::types::{
-    AcquireError, ConnectError, DetachError, Diagnosis, Drained, ExtendError, FencingToken, Holder,
-    LockParams, NodeReports, OptionsError, OwnerId, Record, RecordCopying, ReleaseError,
+    AcquireError, ConnectError, DetachError, Diagnosis, ExtendError, FencingToken, Holder,
+    LockParams, NodeName, NodeReports, OptionsError, OwnerId, Record, RecordCopying, ReleaseError,
     ResumeError, Retention, Ticket,
 };
 
 pub(crate) type Pending<'a, T, E = AcquireError> = BoxFuture<'a, Result<T, E>>;
+
+/// Each node with unconfirmed releases, and their count.
+pub(crate) type Unanswered = Vec<(NodeName, usize)>;
 
 /// The error for acquisitions by a client that only inspects.
 pub(crate) const INSPECT_ONLY: OptionsError =
@@ -325,8 +328,9 @@ pub(crate) trait Administration: Send + Sync {
     fn closed(&self) -> Option<AcquireError>;
 
     /// Signals the loss of all held locks, releases them and stops all tasks. Also releases every
-    /// acquisition in progress, even if its future is never polled or dropped.
-    fn shutdown(&self) -> BoxFuture<'_, Drained>;
+    /// acquisition in progress, even if its future is never polled or dropped. Concurrent calls wait
+    /// for the same shutdown.
+    fn shutdown(&self) -> BoxFuture<'_, Unanswered>;
 
     /// Lists the lock names or completion keys that start with the text `prefix`. Locks that no client holds may be included.
     fn list<'a>(&'a self, kind: RecordKind, prefix: &'a str) -> Pending<'a, BTreeSet<String>>;
@@ -366,6 +370,12 @@ pub(crate) trait Lease: Expiring + Send + Sync {
 
     /// Is idempotent, never blocks, and works outside a runtime.
     fn release_in_background(&self);
+
+    /// Ends the lease without a request, so that a shutdown does not release it. The lock stays on
+    /// the servers for at least its remaining validity.
+    ///
+    /// The exemption must precede the end of the validity, for which a concurrent shutdown waits.
+    fn leave_to_expire(&self);
 
     /// Reads a job record. All clients must use the same lock for one `key`.
     ///

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     loss_log::{Loss, LossLog, Terms},
     metrics::{Held, Reason},
+    usage::Usage,
 };
 use crate::runtime::{Mutex, MutexGuard, is_in_runtime};
 
@@ -25,13 +26,19 @@ pub(crate) trait Expiring {
     fn remaining(&self) -> Duration;
 
     fn loss(&self) -> &LossSignal;
+
+    /// Returns the validity that the holder sees. It is zero as soon as a loss is signalled, even if
+    /// the backend still holds the lock.
+    fn usable_for(&self) -> Duration {
+        if self.loss().is_signalled() { Duration::ZERO } else { self.remaining() }
+    }
 }
 
 /// Resolves when the lock is lost.
 pub(crate) async fn lost(lock: &(impl Expiring + ?Sized)) {
     let token = lock.loss().listeners().lost.clone();
     loop {
-        let remaining = lock.remaining();
+        let remaining = lock.usable_for();
         if remaining.is_zero() {
             return;
         }
@@ -78,7 +85,10 @@ pub(crate) fn expire_without_runtime<L: Expiring + Send + Sync + 'static>(
 /// A latch that records the loss of a lock. [`Listeners`] is allocated lazily, because a process
 /// may hold many locks and most have no listener.
 #[derive(Debug, Default)]
-pub(crate) struct LossSignal(Mutex<State>);
+pub(crate) struct LossSignal {
+    state: Mutex<State>,
+    pub(crate) usage: Usage,
+}
 
 #[derive(Debug, Default)]
 struct State {
@@ -87,8 +97,9 @@ struct State {
     is_at_risk: bool,
     /// Why a renewal has failed since the latest confirmed one.
     failure: Option<Box<str>>,
-    /// Whether a closure has received the guard and has not returned.
-    is_lent: bool,
+    guard: GuardState,
+    /// Whether a shutdown has cancelled work under the lock.
+    is_interrupted: bool,
     /// How many closures, futures and tokens a loss would cancel. A lent guard counts until it ends.
     workers: u32,
     /// Whether the loss is the expiry of a lock without renewal, and has cancelled nothing.
@@ -100,6 +111,24 @@ struct State {
     /// Set from the creation of the guard until its loss is logged.
     unlogged: Option<Unlogged>,
     listeners: Option<Arc<Listeners>>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum GuardState {
+    #[default]
+    Owned,
+    /// A closure has received the guard, and has not returned.
+    Lent,
+    Ended,
+    /// The guard has ended while it was lent. The closure could not stop the tasks that it spawned,
+    /// so they see the lock as lost.
+    Withdrawn,
+}
+
+impl GuardState {
+    fn is_lent(self) -> bool {
+        matches!(self, Self::Lent | Self::Withdrawn)
+    }
 }
 
 /// The purpose of a lock, as far as it changes the report of a loss.
@@ -138,6 +167,10 @@ impl<L: Expiring + ?Sized> Drop for Worker<'_, L> {
 }
 
 impl State {
+    fn is_signalled(&self) -> bool {
+        self.lost.is_some() || self.guard == GuardState::Withdrawn
+    }
+
     fn has_stepped_down(&self) -> bool {
         self.role == Role::Leader && matches!(self.lost, Some(Reason::ShutDown))
     }
@@ -148,7 +181,7 @@ impl State {
         let Unlogged { log, lock } = self.unlogged.take()?;
         let effect = match self.role {
             Role::Leader => "lost leadership",
-            Role::ScheduledJob if self.is_lent => "job cancelled because its lock was lost",
+            Role::ScheduledJob if self.guard.is_lent() => "job cancelled because its lock was lost",
             Role::ScheduledJob | Role::Plain => "lock lost",
         };
         self.is_planned = self.workers == 0 && log.is_unrenewed_expiry(reason, &self.terms);
@@ -196,18 +229,13 @@ impl Listeners {
 
 impl LossSignal {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock()
+        self.state.lock()
     }
 
     pub(crate) fn listeners(&self) -> Arc<Listeners> {
-        let (listeners, is_lost) = {
-            let mut state = self.state();
-            (Arc::clone(state.listeners.get_or_insert_default()), state.lost.is_some())
-        };
-        // Cancel outside the mutex, because woken listeners may call this again.
-        if is_lost {
-            listeners.lose();
-        }
+        let mut state = self.state();
+        let listeners = Arc::clone(state.listeners.get_or_insert_default());
+        wake_listeners(state);
         listeners
     }
 
@@ -255,25 +283,36 @@ impl LossSignal {
     /// Cancels the guard's tokens and stops counting the lock as held. This must precede the
     /// release, which may still reveal a loss.
     pub(crate) fn end_guard(&self) {
-        let (listeners, is_lent) = {
-            let state = self.state();
-            if let Some(held) = &state.held {
-                held.end();
-            }
-            (state.listeners.clone(), state.is_lent)
-        };
-        match listeners {
-            // The closure was interrupted, so it could not stop the tasks that it spawned.
-            Some(listeners) if is_lent => listeners.lose(),
-            Some(listeners) => listeners.end(),
-            None => {}
+        let mut state = self.state();
+        state.guard = if state.guard.is_lent() { GuardState::Withdrawn } else { GuardState::Ended };
+        if let Some(held) = &state.held {
+            held.end();
         }
+        wake_listeners(state);
     }
 
     pub(crate) fn set_lent(&self, is_lent: bool) {
         let mut state = self.state();
-        state.is_lent = is_lent;
+        state.guard = if is_lent { GuardState::Lent } else { GuardState::Owned };
         state.workers = state.workers.saturating_add(is_lent.into());
+    }
+
+    /// Records a shutdown as the lock's loss, so that no work is polled under it again. Returns whether
+    /// it had work. The caller must then [`notify`](Self::notify) the listeners.
+    pub(crate) fn interrupt(&self) -> bool {
+        let mut state = self.state();
+        state.lost.get_or_insert(Reason::ShutDown);
+        state.is_interrupted = self.usage.has_work();
+        state.is_interrupted
+    }
+
+    /// Whether a shutdown has cancelled work under the lock.
+    pub(crate) fn is_interrupted(&self) -> bool {
+        self.state().is_interrupted
+    }
+
+    fn is_signalled(&self) -> bool {
+        self.state().is_signalled()
     }
 
     /// Records work that a loss would cancel.
@@ -325,6 +364,20 @@ impl LossSignal {
         if let Some(listeners) = listeners {
             listeners.at_risk.notify_waiters();
         }
+    }
+}
+
+/// Cancels the tokens that `state` calls for. It is unlocked first, because woken listeners may lock it.
+fn wake_listeners(state: MutexGuard<'_, State>) {
+    let Some(listeners) = state.listeners.clone() else { return };
+    let is_signalled = state.is_signalled();
+    let has_ended = state.guard == GuardState::Ended;
+    drop(state);
+
+    if is_signalled {
+        listeners.lose();
+    } else if has_ended {
+        listeners.end();
     }
 }
 

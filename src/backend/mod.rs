@@ -6,6 +6,7 @@ pub(crate) mod metrics;
 mod status_sender;
 pub(crate) mod heartbeat;
 pub(crate) mod loss_log;
+pub(crate) mod usage;
 pub(crate) mod loss;
 pub(crate) mod local_queue;
 pub(crate) mod slot_turns;

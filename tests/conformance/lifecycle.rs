@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::support::timing::{LIMIT, MS};
 
-/// Takes, renews, hands over and loses a lock, and hands over a permit.
+/// Takes, renews, hands over and loses a lock, hands over a permit, and shuts down.
 pub(crate) async fn check(builder: impl Fn() -> LockerBuilder) {
     let client = || connect(builder().renew_every(MS(500)).connect_timeout(LIMIT));
     let first = client().await;
@@ -32,6 +32,7 @@ pub(crate) async fn check(builder: impl Fn() -> LockerBuilder) {
     timeout(LIMIT, next.lost()).await.expect("the loss");
 
     hand_over_a_permit(&first, &second).await;
+    crate::shutdown::keeps_only_the_locks_of_blocked_work(&first, &second).await;
 }
 
 async fn hand_over_a_permit(first: &Locker, second: &Locker) {

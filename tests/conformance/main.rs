@@ -18,6 +18,7 @@ mod stores;
 mod database;
 mod faulty;
 mod lifecycle;
+mod shutdown;
 mod availability;
 mod logging;
 mod misconfigured;

@@ -27,6 +27,7 @@
 
 pub mod timing;
 pub mod futures;
+pub mod blocked;
 pub mod seeds;
 pub mod logs;
 pub mod certificates;

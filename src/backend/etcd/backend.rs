@@ -17,7 +17,7 @@ use crate::{
         headroom::Headroom,
         interface::{
             Administration, Grant, INSPECT_ONLY, JobRecords, Locks, Occupancy, Pending, PolledLock,
-            READ_ONLY, RecordKind, States,
+            READ_ONLY, RecordKind, States, Unanswered,
         },
         leased::health::unavailable,
         slot_turns::SlotTurns,
@@ -25,8 +25,8 @@ use crate::{
     },
     runtime::Environment,
     types::{
-        AcquireError, ConnectError, Diagnosis, Drained, FencingToken, Holder, LockParams,
-        NodeReports, OptionsError, OwnerId, Record, ResumeError, Retention, Ticket,
+        AcquireError, ConnectError, Diagnosis, FencingToken, Holder, LockParams, NodeReports,
+        OptionsError, OwnerId, Record, ResumeError, Retention, Ticket,
     },
 };
 
@@ -220,7 +220,7 @@ impl Administration for EtcdBackend {
         self.0.renewals.check_open().err()
     }
 
-    fn shutdown(&self) -> BoxFuture<'_, Drained> {
+    fn shutdown(&self) -> BoxFuture<'_, Unanswered> {
         Box::pin(self.0.shut_down())
     }
 

@@ -97,6 +97,11 @@ impl interface::Lease for HeldLock {
         self.claim.lease.revoke_in_background();
     }
 
+    fn leave_to_expire(&self) {
+        self.claim.lease.detach();
+        self.claim.lease.end();
+    }
+
     fn read<'a>(
         &'a self,
         kind: RecordKind,

@@ -24,7 +24,7 @@ use crate::{
     backend::{
         abandoned::Abandoned,
         headroom::Headroom,
-        interface::RecordKind,
+        interface::{RecordKind, Unanswered},
         leased::{
             health::{DRAIN_TIMEOUT, wait_for_member, wait_for_shutdown},
             renewal::Renewals,
@@ -33,7 +33,7 @@ use crate::{
         status::{NodeEvents, NodeState, StatusReceiver},
     },
     runtime::{Clock, Environment, Mutex},
-    types::{ConnectError, Drained},
+    types::ConnectError,
 };
 
 /// The transaction that reverts each unfinished attempt to resume a ticket, by its lease.
@@ -138,7 +138,7 @@ impl Session {
         }
     }
 
-    pub(super) async fn shut_down(self: &Arc<Self>) -> Drained {
+    pub(super) async fn shut_down(self: &Arc<Self>) -> Unanswered {
         self.shutdown.call_once(|| {
             // Holders must see the loss before their keys are deleted.
             self.renewals.shut_down();
@@ -149,10 +149,10 @@ impl Session {
         wait_for_shutdown(&self.nodes).await;
         let pending = self.leases.count_in_use();
         if pending == 0 {
-            return Drained { unanswered: Vec::new() };
+            return Vec::new();
         }
         let members = self.members.all.iter();
-        Drained { unanswered: members.map(|member| (member.name.clone(), pending)).collect() }
+        members.map(|member| (member.name.clone(), pending)).collect()
     }
 
     async fn drain(self: Arc<Self>) {

@@ -14,15 +14,15 @@ use crate::{
         headroom::Headroom,
         interface::{
             Administration, Change, Grant, INSPECT_ONLY, JobRecords, Locks, Occupancy, Pending,
-            PolledLock, READ_ONLY, RecordKind, States,
+            PolledLock, READ_ONLY, RecordKind, States, Unanswered,
         },
         leased::health::wait_for_member,
         status::StatusReceiver,
     },
     runtime::Environment,
     types::{
-        AcquireError, ConnectError, Diagnosis, Drained, Holder, LockParams, NodeFailure,
-        NodeReports, OptionsError, OwnerId, Record, ResumeError, Ticket,
+        AcquireError, ConnectError, Diagnosis, Holder, LockParams, NodeFailure, NodeReports,
+        OptionsError, OwnerId, Record, ResumeError, Ticket,
     },
 };
 
@@ -177,7 +177,7 @@ impl Administration for GenericBackend {
         self.0.renewals.check_open().err()
     }
 
-    fn shutdown(&self) -> BoxFuture<'_, Drained> {
+    fn shutdown(&self) -> BoxFuture<'_, Unanswered> {
         Box::pin(self.0.shut_down())
     }
 

@@ -120,6 +120,11 @@ impl interface::Lease for HeldLock {
         self.lease.claim.0.abandon();
     }
 
+    fn leave_to_expire(&self) {
+        self.lease.claim.0.mark_ended();
+        self.lease.end();
+    }
+
     fn read<'a>(
         &'a self,
         kind: RecordKind,

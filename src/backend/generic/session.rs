@@ -26,7 +26,7 @@ use crate::{
     backend::{
         capacity::InFlight,
         headroom::Headroom,
-        interface::RecordKind,
+        interface::{RecordKind, Unanswered},
         leased::{
             health::{DRAIN_TIMEOUT, wait_for_shutdown},
             renewal::Renewals,
@@ -37,7 +37,7 @@ use crate::{
         store::{Probe, Profile, key::Keys},
     },
     runtime::{Environment, Moment, Mutex, due_after, watch},
-    types::{Drained, NodeFailure, NodeName, OwnerId, millis},
+    types::{NodeFailure, NodeName, OwnerId, millis},
 };
 
 /// The most renewals that the scheduler starts for each of their own slots. The others stay due, where
@@ -229,7 +229,7 @@ impl Session {
     /// Reports how many releases remain unconfirmed.
     ///
     /// Later calls wait for the same shutdown.
-    pub(super) async fn shut_down(self: &Arc<Self>) -> Drained {
+    pub(super) async fn shut_down(self: &Arc<Self>) -> Unanswered {
         self.shutdown.call_once(|| {
             // Holders must see the loss before their locks are released.
             self.renewals.shut_down();
@@ -256,11 +256,7 @@ impl Session {
         // The task's last step aborts the monitor, which ends this wait.
         wait_for_shutdown(slice::from_ref(&self.node)).await;
         let pending = self.claims.pending_releases.load(Ordering::Relaxed);
-        let mut unanswered = Vec::new();
-        if pending > 0 {
-            unanswered.push((self.node.name.clone(), pending));
-        }
-        Drained { unanswered }
+        if pending > 0 { vec![(self.node.name.clone(), pending)] } else { Vec::new() }
     }
 }
 

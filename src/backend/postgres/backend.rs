@@ -10,15 +10,15 @@ use crate::{
         headroom::Headroom,
         interface::{
             Administration, Grant, INSPECT_ONLY, JobRecords, Locks, Pending, PolledLock, READ_ONLY,
-            RecordKind, States,
+            RecordKind, States, Unanswered,
         },
         leased::health::wait_for_member,
         status::StatusReceiver,
     },
     runtime::Environment,
     types::{
-        AcquireError, ConnectError, Diagnosis, Drained, FencingToken, Holder, LockParams,
-        NodeFailure, NodeReports, OwnerId, Record, ResumeError, Ticket,
+        AcquireError, ConnectError, Diagnosis, FencingToken, Holder, LockParams, NodeFailure,
+        NodeReports, OwnerId, Record, ResumeError, Ticket,
     },
 };
 
@@ -172,7 +172,7 @@ impl Administration for PostgresBackend {
         self.0.renewals.check_open().err()
     }
 
-    fn shutdown(&self) -> BoxFuture<'_, Drained> {
+    fn shutdown(&self) -> BoxFuture<'_, Unanswered> {
         Box::pin(self.0.shut_down())
     }
 

@@ -147,6 +147,11 @@ impl interface::Lease for HeldLock {
         self.lease.claim.abandon();
     }
 
+    fn leave_to_expire(&self) {
+        self.lease.claim.settle();
+        self.lease.end();
+    }
+
     fn read<'a>(
         &'a self,
         kind: RecordKind,

@@ -22,7 +22,7 @@ use super::{
 use crate::{
     backend::{
         headroom::Headroom,
-        interface::RecordKind,
+        interface::{RecordKind, Unanswered},
         leased::{
             health::{DRAIN_TIMEOUT, wait_for_shutdown},
             renewal::Renewals,
@@ -32,7 +32,7 @@ use crate::{
         status_sender::StatusSender,
     },
     runtime::{Environment, watch},
-    types::{Drained, millis},
+    types::millis,
 };
 
 /// How long a shutdown lets commits wait for a standby. A command exits half a second after its shutdown begins.
@@ -158,7 +158,7 @@ impl Session {
         self.pool.terminate_waits().await.ok();
     }
 
-    pub(super) async fn shut_down(self: &Arc<Self>) -> Drained {
+    pub(super) async fn shut_down(self: &Arc<Self>) -> Unanswered {
         self.shutdown.call_once(|| {
             // Holders must see the loss before their rows are released.
             self.renewals.shut_down();
@@ -172,8 +172,6 @@ impl Session {
 
         wait_for_shutdown(slice::from_ref(&self.node)).await;
         let pending = self.claims.count();
-        let unanswered =
-            if pending > 0 { vec![(self.pool.name.clone(), pending)] } else { Vec::new() };
-        Drained { unanswered }
+        if pending > 0 { vec![(self.pool.name.clone(), pending)] } else { Vec::new() }
     }
 }

@@ -23,7 +23,7 @@ use crate::{
         interface::{Grant, Lease},
         loss::{self, LossSignal},
     },
-    runtime::{boxed_sync, is_in_runtime},
+    runtime::{boxed_sync, is_in_runtime, spawn::cooperative},
     types::{
         ExtendError, FencingToken, LockOptions, LockParams, NodeFailure, NodeOutcome, NodeReports,
         OwnerId, ReleaseError, validity::valid_for,
@@ -138,10 +138,10 @@ impl LockGuard {
     ///
     /// The result is permanently zero once the lock is lost. Detecting a loss does not delete the
     /// lock's remaining keys: they stay until the previously reported validity ends or the guard is
-    /// dropped. Only [`shutdown`](crate::Locker::shutdown) releases them immediately.
+    /// dropped. Only [`shutdown`](crate::Locker::shutdown) releases them earlier.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        self.lease.remaining()
+        self.lease.usable_for()
     }
 
     /// Returns `true` if the lock has been [`lost`](Self::lost). A loss is permanent.
@@ -169,7 +169,7 @@ impl LockGuard {
     /// Cancel safe.
     pub async fn lost(&self) {
         let _worker = self.worker();
-        boxed_sync(loss::lost(&*self.lease)).await;
+        boxed_sync(cooperative(loss::lost(&*self.lease))).await;
     }
 
     pub(super) fn worker(&self) -> loss::Worker<'_, dyn Lease> {
@@ -228,7 +228,7 @@ impl LockGuard {
     ///
     /// Cancel safe.
     pub async fn at_risk(&self) -> Duration {
-        boxed_sync(async move {
+        boxed_sync(cooperative(async move {
             let listeners = self.lease.loss().listeners();
             loop {
                 // Register before checking the flag, so that no notification is missed.
@@ -242,7 +242,7 @@ impl LockGuard {
                     () = failed => {}
                 }
             }
-        })
+        }))
         .await
     }
 
@@ -295,7 +295,9 @@ impl LockGuard {
     /// the keys.
     pub async fn extend(&mut self, ttl: Duration) -> Result<(), ExtendError> {
         let params = self.context.defaults.params(LockOptions::new().without_renewal().ttl(ttl))?;
-        let mut result = if is_in_runtime() {
+        let mut result = if self.loss().reason().is_some() {
+            Err(ExtendError::Lost { nodes: None })
+        } else if is_in_runtime() {
             self.lease.extend(params).await
         } else if self.is_lost() {
             Err(ExtendError::Lost { nodes: None })
@@ -349,6 +351,7 @@ impl LockGuard {
     /// Cancel safe: the release continues in the background.
     pub async fn release(self) -> Result<(), ReleaseError> {
         let span = spans::release(self.resource(), self.span.as_deref());
+        let was_lost = self.loss().reason().is_some();
         self.lease.loss().end_guard();
 
         let mut result = if is_in_runtime() {
@@ -358,6 +361,11 @@ impl LockGuard {
         } else {
             Err(ReleaseError::Unconfirmed { nodes: self.no_runtime() })
         };
+
+        // A shutdown signals the loss before the backend ends the lease.
+        if was_lost && !result.as_ref().is_err_and(ReleaseError::is_lost) {
+            result = Err(ReleaseError::Lost { nodes: self.nodes() });
+        }
 
         if let Err(ReleaseError::Lost { nodes } | ReleaseError::Unconfirmed { nodes }) = &mut result
         {

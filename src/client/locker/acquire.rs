@@ -1,4 +1,4 @@
-//! The basic operations: options, acquisition, node status and shutdown.
+//! The basic operations: options, acquisition and node status.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,10 +17,9 @@ use crate::{
         fenced_guard::FencedGuard,
         spans::{AcquireSpan, IfHeld},
     },
-    runtime::boxed_sync,
     types::{
-        AcquireError, Defaults, Drained, LockOptions, LockParams, OptionsError, RawKeyError,
-        check_name, options::AtLimit,
+        AcquireError, Defaults, LockOptions, LockParams, OptionsError, RawKeyError, check_name,
+        options::AtLimit,
     },
 };
 
@@ -290,22 +289,5 @@ impl Locker {
     /// ```
     pub fn node_events(&self) -> NodeEvents {
         NodeEvents::new(self.backend.nodes().into_iter())
-    }
-
-    /// Releases all locks, closes all connections and stops the background tasks.
-    ///
-    /// Waits up to about 2 s for nodes to confirm pending releases, and returns a report of the
-    /// unconfirmed ones. Leaders step down, and any remaining guards report their locks as lost.
-    /// Later acquisitions on any clone of this client fail with [`AcquireError::ShutDown`].
-    ///
-    /// Acquisitions in progress fail with the same error. Any locks that they were granted are
-    /// released, even if their futures are no longer polled. The shutdown first waits up to 2 s for
-    /// finished jobs to be recorded.
-    ///
-    /// # Cancel safety
-    ///
-    /// Cancel safe: the shutdown continues in the background.
-    pub async fn shutdown(&self) -> Drained {
-        boxed_sync(self.background.shut_down(&self.backend)).await
     }
 }

@@ -4,7 +4,7 @@ use std::{
     convert::Infallible,
     future::{pending, poll_fn},
     pin::pin,
-    sync::Arc,
+    sync::OnceLock,
     time::Duration,
 };
 
@@ -20,9 +20,9 @@ use tokio_util::{
 use tracing::Instrument;
 
 use crate::{
-    backend::interface::{Backend, Pending},
-    runtime::{Mutex, MutexGuard, Spawner, is_in_runtime},
-    types::{AcquireError, Drained},
+    backend::interface::Pending,
+    runtime::{Mutex, MutexGuard, Spawner},
+    types::AcquireError,
 };
 
 /// How long a shutdown waits for the tasks before it releases their locks.
@@ -35,6 +35,8 @@ pub(in crate::client) struct Background {
     tasks: TaskTracker,
     /// Cancelled when the shutdown begins.
     pub(in crate::client) closing: CancellationToken,
+    /// The locks whose work the shutdown has cancelled, once it has done so.
+    pub(super) cancelled: OnceLock<Vec<String>>,
 }
 
 impl Background {
@@ -43,6 +45,7 @@ impl Background {
             spawner: Mutex::new(Some(spawner)),
             tasks: TaskTracker::new(),
             closing: CancellationToken::new(),
+            cancelled: OnceLock::new(),
         }
     }
 
@@ -64,7 +67,9 @@ impl Background {
         task: impl Future<Output = T> + Send + 'static,
     ) -> oneshot::Receiver<T> {
         let (sender, receiver) = oneshot::channel();
-        if let Some(spawner) = &*self.spawner() {
+        // A runtime that has ended drops the task at once, which must not happen under the mutex.
+        let spawner = self.spawner().clone();
+        if let Some(spawner) = spawner {
             spawner.spawn(task.map(|output| drop(sender.send(output))));
         }
         receiver
@@ -127,41 +132,18 @@ impl Background {
         .await
     }
 
-    /// Waits up to `DRAIN_TIMEOUT` for the tasks, then shuts the backend down, which releases all
-    /// locks. Continues if the caller is cancelled.
-    pub(super) async fn shut_down(self: &Arc<Self>, backend: &Arc<dyn Backend>) -> Drained {
+    /// Begins the shutdown, and waits up to `DRAIN_TIMEOUT` for the tasks.
+    pub(super) async fn close(&self) {
         self.closing.cancel();
         self.tasks.close();
-
-        let this = Arc::clone(self);
-        let backend = Arc::clone(backend);
-        let is_busy = !self.tasks.is_empty();
-        let shut_down = async move {
-            if is_busy {
-                timeout(DRAIN_TIMEOUT, this.tasks.wait()).await.ok();
-            }
-            // Drop the spawner so that the I/O thread can exit. It is kept during the wait above,
-            // because a job that finishes in that time spawns a task to record its completion.
-            this.spawner().take();
-            backend.shutdown().await
+        if !self.tasks.is_empty() && self.cancelled.get().is_none() {
+            timeout(DRAIN_TIMEOUT, self.tasks.wait()).await.ok();
         }
-        .boxed()
-        .shared();
+    }
 
-        // The shutdown uses tokio timers. If the caller has no runtime, the client's runtime runs
-        // it.
-        if !is_in_runtime() {
-            return self.spawn_untracked(shut_down).await.unwrap_or_default();
-        }
-
-        // Otherwise, the caller runs it. The caller could be cancelled while it waits for the tasks,
-        // so a spawned task polls the same shared future. The steps still run only once.
-        if is_busy {
-            if let Some(spawner) = &*self.spawner() {
-                spawner.spawn(shut_down.clone().map(drop));
-            }
-        }
-        shut_down.await
+    /// Drops the spawner, so that the I/O thread can exit.
+    pub(super) fn stop(&self) {
+        self.spawner().take();
     }
 }
 

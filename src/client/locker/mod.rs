@@ -5,6 +5,7 @@ pub(super) mod startup;
 pub(super) mod poller;
 pub(crate) mod run;
 mod acquire;
+mod shutdown;
 mod nesting;
 mod reserve;
 pub(super) mod contention;
@@ -55,7 +56,7 @@ pub(crate) const JOB_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// | Hold a guard with a fencing token | [`acquire_fenced`](Self::acquire_fenced), [`try_acquire_fenced`](Self::try_acquire_fenced) |
 /// | Change the TTL or timeout of one call | [`with_options`](Self::with_options) |
 /// | Continue a [detached](crate::LockGuard::detach) lock in another process | [`resume`](Self::resume) |
-/// | Elect a leader | [`lead_with`](Self::lead_with) |
+/// | Elect a leader | [`lead_with`](Self::lead_with), [`lead_until`](Self::lead_until) |
 /// | Share partitions evenly between replicas | [`lead_partitions_until`](Self::lead_partitions_until) |
 /// | Check whether this replica is the leader | [`campaign`](Self::campaign) |
 /// | Follow the current leader or holder | [`watch_holder`](Self::watch_holder) |
@@ -71,7 +72,7 @@ pub(crate) const JOB_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// | End another client's lock | [`revoke`](Self::revoke), [`force_release`](Self::force_release) |
 /// | Inspect completed jobs | [`completions`](Self::completions), [`completion_ttl`](Self::completion_ttl), [`record_copying`](Self::record_copying) |
 /// | Allow a completed job to run again | [`reset_completion`](Self::reset_completion) |
-/// | Shut down gracefully | [`shutdown`](Self::shutdown) |
+/// | Shut down after the work has finished | [`shutdown`](Self::shutdown) |
 ///
 /// The [guide](crate::guide) has examples of the common tasks, and the [guarantees](crate::guarantees)
 /// describe their behaviour under failures.

@@ -14,7 +14,10 @@ use super::{
     contention::{TIE_BREAKS, Tried},
 };
 use crate::{
-    backend::loss::{Expiring, lost},
+    backend::{
+        loss::{Expiring, LossSignal, lost},
+        usage::{Count, Usage},
+    },
     client::guard::{LockGuard, enclosing::Scope, fenced_guard::FencedGuard},
     types::{AcquireError, error_debug::debug_as_display},
 };
@@ -69,29 +72,30 @@ pub(crate) fn while_held<T>(
     body: Pin<&mut impl Future<Output = T>>,
 ) -> impl Future<Output = Option<T>> {
     Box::pin(async move {
-        let enter = || Scope::enter([lease.loss()]);
-        let value = until_lost(enter, || lease.remaining().is_zero(), lost(&**lease), body).await?;
+        let is_lost = || lease.usable_for().is_zero();
+        let value = until_lost(&[lease.loss()], is_lost, lost(&**lease), body).await?;
         lease.loss().set_lent(false);
         Some(value)
     })
 }
 
-/// Polls `body` while one or more locks are held. Returns `None` if a lock is lost first.
-///
-/// `enter` records those locks for each poll.
+/// Polls `body` while all `locks` are held. Returns `None` if one is lost first.
 pub(in crate::client) async fn until_lost<T>(
-    enter: impl Fn() -> Scope,
+    locks: &[&LossSignal],
     is_lost: impl Fn() -> bool,
     lost: impl Future<Output = ()>,
     mut body: Pin<&mut impl Future<Output = T>>,
 ) -> Option<T> {
-    // Check the clock before every poll: after a process pause, the body may wake before the loss
-    // is signalled.
+    let _running = Counted::new(locks, |usage| &usage.running);
     let body = poll_fn(|cx| {
+        // Counted before the check, so that a shutdown sees every poll that passes it.
+        let _polling = Counted::new(locks, |usage| &usage.unstoppable);
+        // Check the clock before every poll: after a process pause, the body may wake before the
+        // loss is signalled.
         if is_lost() {
             return Poll::Ready(None);
         }
-        let _scope = enter();
+        let _scope = Scope::enter(locks.iter().copied());
         body.as_mut().poll(cx).map(Some)
     });
     tokio::select! {
@@ -99,6 +103,29 @@ pub(in crate::client) async fn until_lost<T>(
         value = body => value,
         // Uses a timer of the caller's runtime, because the client's runtime may be blocked or gone.
         () = lost => None,
+    }
+}
+
+/// Adds one to a count of each lock, until it is dropped.
+struct Counted<'a> {
+    locks: &'a [&'a LossSignal],
+    count: fn(&Usage) -> &Count,
+}
+
+impl<'a> Counted<'a> {
+    fn new(locks: &'a [&'a LossSignal], count: fn(&Usage) -> &Count) -> Self {
+        for lock in locks {
+            count(&lock.usage).increment();
+        }
+        Self { locks, count }
+    }
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        for lock in self.locks {
+            (self.count)(&lock.usage).decrement();
+        }
     }
 }
 
@@ -130,9 +157,9 @@ impl LockGuard {
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, RunError> {
         let lease = self.lease();
         let _worker = self.worker();
-        let enter = || Scope::enter([lease.loss()]);
+        let locks = [lease.loss()];
         let output =
-            Box::pin(until_lost(enter, || self.is_lost(), lost(&*lease), pin!(work))).await;
+            Box::pin(until_lost(&locks, || self.is_lost(), lost(&*lease), pin!(work))).await;
         match output {
             // The last poll may have blocked beyond the validity.
             Some(output) if !self.is_lost() => Ok(output),
@@ -167,7 +194,8 @@ impl Locker {
     /// # Cancel safety
     ///
     /// Dropping the future cancels `body` and releases the lock in the background. HTTP servers drop
-    /// a handler when its client disconnects, so spawn a task for work that must finish.
+    /// a handler when its client disconnects, so spawn a task for work that must finish, and
+    /// [wait for that task](crate::guide#shutdown) before the shutdown.
     ///
     /// # Examples
     ///

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     backend::loss::LossSignal,
     client::{
-        guard::{Guard, LockGuard, enclosing::Scope, fenced_guard::FencedGuard},
+        guard::{Guard, LockGuard, fenced_guard::FencedGuard},
         locker::{
             Locker,
             run::{RunError, until_lost},
@@ -85,8 +85,8 @@ impl<G: Borrow<LockGuard> + Into<LockGuard>> AllGuard<G> {
     /// Dropping the future cancels `work`. The locks stay held.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, RunError> {
         let _workers: Vec<_> = self.guards.iter().map(|guard| guard.borrow().worker()).collect();
-        let enter = || Scope::enter(self.losses());
-        let output = Box::pin(until_lost(enter, || self.is_lost(), self.lost(), pin!(work))).await;
+        let locks: Vec<_> = self.losses().collect();
+        let output = Box::pin(until_lost(&locks, || self.is_lost(), self.lost(), pin!(work))).await;
         match output {
             Some(output) if !self.is_lost() => Ok(output),
             _ => Err(RunError::Lost),

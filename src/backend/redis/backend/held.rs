@@ -86,6 +86,10 @@ impl Lease for HeldLock {
         self.watched.lease().release_in_background();
     }
 
+    fn leave_to_expire(&self) {
+        self.watched.lease().leave_to_expire();
+    }
+
     fn read<'a>(
         &'a self,
         kind: RecordKind,

@@ -12,7 +12,7 @@ mod tickets;
 use std::{
     collections::BTreeSet,
     mem,
-    sync::{Arc, OnceLock, atomic::Ordering},
+    sync::{Arc, Once, OnceLock, atomic::Ordering},
     time::Duration,
 };
 
@@ -42,16 +42,16 @@ use crate::{
         heartbeat::Heartbeat,
         interface::{
             Administration, Grant, INSPECT_ONLY, JobRecords, Locks, Occupancy, Pending, PolledLock,
-            READ_ONLY, RecordKind, States,
+            READ_ONLY, RecordKind, States, Unanswered,
         },
         slot_turns::SlotTurns,
         status::{NodeEvents, StatusReceiver},
     },
     runtime::{Clock, Environment, Mutex},
     types::{
-        AcquireError, Answer, ConnectError, Diagnosis, Drained, FailedAttempt, FencingToken,
-        Holder, Key, LockParams, NodeFailure, NodeOutcome, NodeReports, OptionsError, OwnerId,
-        REVOKED, RawKeyError, Record, RecordCopying, Resource, ResumeError, Ticket, millis,
+        AcquireError, Answer, ConnectError, Diagnosis, FailedAttempt, FencingToken, Holder, Key,
+        LockParams, NodeFailure, NodeOutcome, NodeReports, OptionsError, OwnerId, REVOKED,
+        RawKeyError, Record, RecordCopying, Resource, ResumeError, Ticket, millis,
     },
 };
 
@@ -78,6 +78,7 @@ pub(crate) struct RedisBackend {
     admins: Vec<Arc<dyn Admin>>,
     watchdog: Arc<Watchdog>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
+    shutdown: Once,
     /// The task that copies job records. It keeps the drivers running until it is aborted.
     restorer: OnceLock<AbortHandle>,
     /// Consecutive locks with equal parameters share them, to save memory.
@@ -147,6 +148,7 @@ impl RedisBackend {
             admins: nodes.into_iter().map(|node| -> Arc<dyn Admin> { node }).collect(),
             watchdog,
             tasks: Mutex::new(tasks),
+            shutdown: Once::new(),
             restorer: OnceLock::new(),
             last_params: Mutex::new(Arc::new(defaults)),
             node_timeout,
@@ -464,21 +466,24 @@ impl Administration for RedisBackend {
         self.quorum.closed()
     }
 
-    fn shutdown(&self) -> BoxFuture<'_, Drained> {
+    fn shutdown(&self) -> BoxFuture<'_, Unanswered> {
         Box::pin(async move {
-            self.quorum.is_shut_down.store(true, Ordering::Relaxed);
-            self.stop_restorer();
-            self.watchdog.close();
-
+            // A concurrent call must not close the drivers' queues before these releases are in them.
             let drivers = &self.quorum.drivers;
-            self.quorum.acquiring.release_all(drivers);
+            self.shutdown.call_once(|| {
+                self.quorum.is_shut_down.store(true, Ordering::Relaxed);
+                self.stop_restorer();
+                self.watchdog.close();
+                self.quorum.acquiring.release_all(drivers);
+            });
+
             let pending = join_all(drivers.iter().map(NodeDriver::shut_down)).await;
             let tasks = mem::take(&mut *self.tasks.lock());
             join_all(tasks).await;
             self.admins.iter().for_each(|node| node.disconnect());
 
             let names = drivers.iter().map(|driver| driver.name().clone());
-            Drained { unanswered: names.zip(pending).filter(|(_, pending)| *pending > 0).collect() }
+            names.zip(pending).filter(|(_, pending)| *pending > 0).collect()
         })
     }
 

@@ -26,14 +26,14 @@ use crate::{
         headroom::Headroom,
         interface::{
             Administration, Backend, Grant, JobRecords, Locks, Occupancy, Pending, PolledLock,
-            RecordKind, States,
+            RecordKind, States, Unanswered,
         },
         slot_turns::SlotTurns,
         status::StatusReceiver,
     },
     runtime::Environment,
     types::{
-        AcquireError, ConnectError, Diagnosis, Drained, Holder, LockParams, NodeName, NodeReports,
+        AcquireError, ConnectError, Diagnosis, Holder, LockParams, NodeName, NodeReports,
         OptionsError, OwnerId, Record, ResumeError, Ticket,
     },
 };
@@ -259,10 +259,9 @@ impl Administration for Sharded {
         self.focused().iter().find_map(|shard| shard.closed())
     }
 
-    fn shutdown(&self) -> BoxFuture<'_, Drained> {
+    fn shutdown(&self) -> BoxFuture<'_, Unanswered> {
         Box::pin(async move {
-            let drained = join_all(self.shards.iter().map(|shard| shard.shutdown())).await;
-            Drained { unanswered: drained.into_iter().flat_map(|shard| shard.unanswered).collect() }
+            join_all(self.shards.iter().map(|shard| shard.shutdown())).await.concat()
         })
     }
 

@@ -61,11 +61,16 @@ impl Scheduler<'_> {
         };
         let took = locker.clock.now().since(began);
 
-        let Some(result) = ended else {
+        // Blocking work that a shutdown has told to stop may have returned `Ok` halfway.
+        let is_interrupted = lease.loss().is_interrupted();
+        let Some(result) = ended.filter(|_| !is_interrupted) else {
             // The loss signal logs the warning, with the cause.
             let attempt = failures.saturating_add(1);
             tracing::info!(job = name, at_ms = run.at, attempt, "job ended without its lock");
             metrics::job_ran(name, "lost", took);
+            if is_interrupted {
+                self.interrupted.cancel();
+            }
             return Ok(false);
         };
 

@@ -143,11 +143,12 @@ impl Locker {
     /// run, and returns when the run in progress has finished and been recorded.
     ///
     /// After the [drain timeout](Schedule::drain_timeout), the run is cancelled and another
-    /// replica retries it. Call [`shutdown`](Self::shutdown) afterwards, since it cancels the run.
+    /// replica retries it. Call [`shutdown`](Self::shutdown) only afterwards.
     ///
     /// # Errors
     ///
-    /// See [`schedule`](Self::schedule).
+    /// See [`schedule`](Self::schedule). Returns [`AcquireError::ShutDown`] even after `stop` if a
+    /// shutdown has cancelled the run.
     ///
     /// # Cancel safety
     ///
@@ -174,6 +175,7 @@ impl Locker {
         let limit = schedule.drain_timeout;
         let scheduler = Scheduler::new(self, name, schedule)?;
         let stopping = scheduler.stopping.clone();
+        let interrupted = scheduler.interrupted.clone();
 
         let mut running = pin!(scheduler.run(job));
         tokio::select! {
@@ -183,9 +185,9 @@ impl Locker {
         }
 
         // With `stopping` cancelled, the scheduler finishes its current run and returns `ShutDown`,
-        // so that error means a successful drain.
+        // so that error means a successful drain, unless a shutdown has cancelled the run.
         match Box::pin(timeout(limit, running)).await {
-            Ok(Err(AcquireError::ShutDown)) => {}
+            Ok(Err(AcquireError::ShutDown)) if !interrupted.is_cancelled() => {}
             Ok(Err(error)) => return Err(error),
             Err(_) => tracing::warn!(
                 job = name,
@@ -214,6 +216,8 @@ struct Scheduler<'a> {
     monitor: Arc<Monitor>,
     /// Cancelled by a drain or a shutdown. Every wait then fails with `ShutDown`.
     stopping: CancellationToken,
+    /// Cancelled when a shutdown has cancelled a run.
+    interrupted: CancellationToken,
 }
 
 /// A requested run that this replica may have taken, and has not started yet.
@@ -283,6 +287,7 @@ impl<'a> Scheduler<'a> {
             last_handled: None,
             monitor: Arc::new(Monitor::new(locker, name)),
             stopping,
+            interrupted: CancellationToken::new(),
         })
     }
 

@@ -1,6 +1,6 @@
 //! Carries out the plan of one replica, and reports what keeps it from doing so.
 
-use std::{cmp::Reverse, collections::BTreeMap, mem, sync::Arc, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, mem, time::Duration};
 
 use futures::future::{join, join_all};
 use tokio::{
@@ -13,7 +13,7 @@ use super::{
     handle::Handle,
     membership::{MAX_MEMBERS, Membership},
     plan::{INTERVAL, Join, Planner, Status},
-    term::{PartitionGuard, Term},
+    term::Term,
 };
 use crate::{
     backend::headroom::{self, REMEDY},
@@ -102,15 +102,22 @@ impl Balancer {
     /// Balances until the replica has drained, or until an error that a retry cannot fix.
     pub(super) async fn run(mut self) -> Result<(), AcquireError> {
         let draining = self.draining.clone();
-        loop {
+        let error = loop {
             tokio::select! {
                 biased;
-                () = draining.cancelled() => break,
-                result = self.round() => result?,
+                () = draining.cancelled() => return self.drain().await,
+                result = self.round() => match result {
+                    Ok(()) => {}
+                    Err(error) => break error,
+                },
             }
+        };
+
+        // Returning would abort the work before the shutdown can report it.
+        if error == AcquireError::ShutDown {
+            join_all(self.terms.values().map(Handle::work_ended)).await;
         }
-        self.drain().await;
-        Ok(())
+        Err(error)
     }
 
     async fn round(&mut self) -> Result<(), AcquireError> {
@@ -170,21 +177,25 @@ impl Balancer {
     }
 
     /// Leaves the members, so that their shares cover the partitions that this replica releases, and
-    /// waits for its terms.
-    async fn drain(&mut self) {
+    /// waits for its terms. Fails if a shutdown has cancelled one of them.
+    async fn drain(&mut self) -> Result<(), AcquireError> {
         let ends = join_all(self.terms.values().map(|term| term.ended.cancelled()));
         let limit = self.drain_timeout.saturating_add(CANCELLATION_TIME);
         timeout(limit, join(self.membership.leave(), ends)).await.ok();
 
+        if self.terms.values().any(Handle::is_interrupted) {
+            return Err(AcquireError::ShutDown);
+        }
         for (partition, term) in &self.terms {
             if !term.ended.is_cancelled() {
                 tracing::warn!(
                     name = self.lock_of(*partition),
-                    "the drain timeout has elapsed, but the partition's work is blocked; a \
-                     shutdown will release its lock while it still runs"
+                    "the drain timeout has elapsed, but the partition's work is blocked, or a task \
+                     still has a clone of its guard"
                 );
             }
         }
+        Ok(())
     }
 
     fn lock_of(&self, partition: usize) -> String {
@@ -290,18 +301,7 @@ impl Balancer {
 
     fn start_term(&mut self, partition: usize, guard: FencedGuard) {
         let handle = Handle::new(guard.lease(), &self.draining);
-        let stop = handle.stop.clone();
-        let term = Term {
-            guard: Arc::new(PartitionGuard {
-                guard,
-                stop,
-                polls: Arc::clone(&handle.polls),
-                _ended: handle.ended.clone().drop_guard(),
-            }),
-            partition,
-            drain_timeout: self.drain_timeout,
-            draining: self.draining.clone(),
-        };
+        let term = Term::new(guard, &handle, partition, self.drain_timeout, self.draining.clone());
         self.terms.insert(partition, handle);
         self.planner.taken(partition);
         self.acquired.send(term).ok();
@@ -315,11 +315,11 @@ impl Balancer {
                 continue;
             }
             let problem = if term.is_lost() {
-                "the partition's work has lost its lock, but has not returned; this replica cannot \
-                 lead the partition until it does"
+                "the partition's work has lost its lock, but has not returned, or a task still has a \
+                 clone of its guard; this replica cannot lead the partition until then"
             } else if term.has_started() {
-                "the partition's work is blocked, and keeps its lock until it yields or drops its \
-                 guard; check it for a synchronous call that hangs"
+                "the partition's work is blocked, and keeps its lock; check it for a synchronous call \
+                 that hangs, and for a task that still has a clone of its guard"
             } else {
                 "the partition's work has not started, because a synchronous call blocks the \
                  calling task or all worker threads; move such calls to spawn_blocking"

@@ -47,6 +47,16 @@ impl Handle {
         self.lease.loss().reason().is_some()
     }
 
+    /// Whether a shutdown has cancelled the work.
+    pub(super) fn is_interrupted(&self) -> bool {
+        self.lease.loss().is_interrupted()
+    }
+
+    /// Resolves when the work has ended, or its lock is lost.
+    pub(super) async fn work_ended(&self) {
+        self.lease.loss().listeners().ended.cancelled().await;
+    }
+
     pub(super) fn has_started(&self) -> bool {
         self.observed_polls > 0
     }

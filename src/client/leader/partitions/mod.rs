@@ -11,8 +11,8 @@
 //! Exclusion rests only on each partition's lock. Everything else can at worst upset the balance.
 
 mod plan;
-pub(crate) mod term;
 mod handle;
+pub(crate) mod term;
 mod membership;
 mod balancer;
 
@@ -90,8 +90,7 @@ impl Locker {
     /// Synchronous calls belong in `spawn_blocking` or `block_in_place`. Such work outlives a
     /// cancellation, so it must check [`is_stop_requested`](PartitionGuard::is_stop_requested). Move
     /// a clone of the guard into `spawn_blocking`, which keeps the lock until that clone is dropped.
-    /// **`shutdown` releases that lock too**, so if such work may outlast the drain timeout, end the
-    /// process with `std::process::exit` afterwards.
+    /// After a [shutdown](Self::shutdown#running-work), the lock lasts only until it expires.
     ///
     /// Work that blocks its thread in any other way also keeps its lock. The client warns about it
     /// after the drain timeout or the TTL, whichever is longer, and moves another partition in its
@@ -124,6 +123,7 @@ impl Locker {
     ///
     /// Returns [`LeadError`] if the name, count or options are invalid, if the client has stopped,
     /// or if a timeout set by [`with_options`](Self::with_options) elapses before the replica joins.
+    /// Returns an error even after `stop` if a shutdown has cancelled work.
     ///
     /// # Cancel safety
     ///
@@ -180,8 +180,7 @@ impl Locker {
                 _ = &mut stop, if !draining.is_cancelled() => draining.cancel(),
                 drained = &mut balancing => break drained?,
                 Some(term) = acquired.recv() => {
-                    let work = work.clone();
-                    let task = term.run(async move |guard, partition| work(guard, partition).await);
+                    let task = run_shared(term, work.clone());
                     terms.push(AbortOnDropHandle::new(caller.spawn(task.in_current_span())));
                 }
                 Some(_) = terms.next() => {}
@@ -226,8 +225,21 @@ impl Locker {
     }
 }
 
+async fn run_shared<F, E>(term: Term, work: impl FnOnce(Arc<PartitionGuard>, usize) -> F)
+where
+    F: Future<Output = Result<(), E>>,
+    E: Display,
+{
+    let work = async move |guard: PartitionGuard, partition| {
+        // This clone keeps weak references to the guard alive for as long as the work runs.
+        let guard = guard.into_shared();
+        work(Arc::clone(&guard), partition).await
+    };
+    term.run(work).await;
+}
+
 async fn run_borrowed(term: Term, work: impl AsyncFnOnce(&PartitionGuard, usize)) {
-    let work = async move |guard: Arc<PartitionGuard>, partition| {
+    let work = async move |guard: PartitionGuard, partition| {
         work(&guard, partition).await;
         Ok::<_, Infallible>(())
     };

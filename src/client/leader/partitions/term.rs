@@ -14,16 +14,18 @@ use std::{
 };
 
 use futures::FutureExt;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::plan::INTERVAL;
+use super::{handle::Handle, plan::INTERVAL};
 use crate::{
     backend::{interface::Lease, loss::Role},
     client::{
-        guard::fenced_guard::FencedGuard, leader::election::step_down, locker::run::while_held,
+        guard::fenced_guard::FencedGuard,
+        leader::election::{overdue, step_down},
+        locker::run::while_held,
     },
-    runtime::due_after,
+    runtime::{due_after, spawn::cooperative},
 };
 
 /// The lock of one partition, which [`Locker::lead_partitions_until`](crate::Locker::lead_partitions_until)
@@ -32,16 +34,25 @@ use crate::{
 /// The partition is neither released nor started again until every clone of its `Arc` has been
 /// dropped. To store it elsewhere, use [`Arc::downgrade`].
 ///
-/// Once the work has been cancelled, [`lost`](crate::LockGuard::lost) resolves too, so that the tasks
-/// with a clone stop. [`is_lost`](crate::LockGuard::is_lost) stays `false` while they keep the lock.
+/// When the work ends, the remaining clones see a [stop request](Self::is_stop_requested). Unless the
+/// work has returned `Ok`, they also see the lock as [lost](crate::LockGuard::lost), although they
+/// still keep other replicas from acquiring it.
 #[derive(Debug)]
 pub struct PartitionGuard {
-    pub(super) guard: FencedGuard,
-    pub(super) stop: CancellationToken,
+    held: Arc<Held>,
+    stop: CancellationToken,
     /// Incremented before and after each poll of the work.
-    pub(super) polls: Arc<AtomicU64>,
+    polls: Arc<AtomicU64>,
+    /// Whether the work can pass the guard to other tasks.
+    is_shared: bool,
+}
+
+/// The lock that a term shares with its guard.
+#[derive(Debug)]
+struct Held {
+    guard: FencedGuard,
     /// Tells the balancer that the term has ended.
-    pub(super) _ended: DropGuard,
+    _ended: DropGuard,
 }
 
 impl PartitionGuard {
@@ -49,12 +60,12 @@ impl PartitionGuard {
     /// the lock for the [drain timeout](crate::Partitions::drain_timeout), or for 5 s under
     /// [`lead_partitions`](crate::Locker::lead_partitions).
     ///
-    /// Also returns `true` once the lock is lost or the work is cancelled, so that blocking code stops too.
+    /// Also returns `true` once the lock is lost or the work has ended, so that blocking code stops too.
     #[must_use]
     pub fn is_stop_requested(&self) -> bool {
         // Work that checks the signal can react to it, so it does not count as blocked.
         self.polls.fetch_add(2, Ordering::Relaxed);
-        self.stop.is_cancelled() || self.guard.is_lost()
+        self.stop.is_cancelled() || self.is_lost()
     }
 
     /// Waits until [`is_stop_requested`](Self::is_stop_requested) returns `true`.
@@ -63,7 +74,22 @@ impl PartitionGuard {
     ///
     /// Cancel safe.
     pub async fn stop_requested(&self) {
-        self.stop.run_until_cancelled(self.guard.lost()).await;
+        cooperative(self.stop.run_until_cancelled(self.lost())).await;
+    }
+
+    /// A shutdown does not release the lock while the result has a clone.
+    pub(super) fn into_shared(mut self) -> Arc<Self> {
+        self.loss().usage.unstoppable.increment();
+        self.is_shared = true;
+        Arc::new(self)
+    }
+}
+
+impl Drop for PartitionGuard {
+    fn drop(&mut self) {
+        if self.is_shared {
+            self.loss().usage.unstoppable.decrement();
+        }
     }
 }
 
@@ -71,42 +97,63 @@ impl Deref for PartitionGuard {
     type Target = FencedGuard;
 
     fn deref(&self) -> &FencedGuard {
-        &self.guard
+        &self.held.guard
     }
 }
 
 /// A lock that the balancer has acquired, and whose work has yet to start.
 pub(super) struct Term {
-    pub(super) guard: Arc<PartitionGuard>,
-    pub(super) partition: usize,
-    pub(super) drain_timeout: Duration,
-    pub(super) draining: CancellationToken,
+    held: Arc<Held>,
+    stop: CancellationToken,
+    polls: Arc<AtomicU64>,
+    partition: usize,
+    drain_timeout: Duration,
+    draining: CancellationToken,
 }
 
 impl Term {
+    pub(super) fn new(
+        guard: FencedGuard,
+        handle: &Handle,
+        partition: usize,
+        drain_timeout: Duration,
+        draining: CancellationToken,
+    ) -> Self {
+        Self {
+            held: Arc::new(Held { guard, _ended: handle.ended.clone().drop_guard() }),
+            stop: handle.stop.clone(),
+            polls: Arc::clone(&handle.polls),
+            partition,
+            drain_timeout,
+            draining,
+        }
+    }
+
     /// Runs `work` until it returns, panics, loses its lock or is overdue, and then releases the lock.
     pub(super) async fn run<E: Display>(
         self,
-        work: impl AsyncFnOnce(Arc<PartitionGuard>, usize) -> Result<(), E>,
+        work: impl AsyncFnOnce(PartitionGuard, usize) -> Result<(), E>,
     ) {
-        let lease = self.guard.lend();
-        let _ending = Ending { lease: &*lease, stop: self.guard.stop.clone() };
+        let lease = self.held.guard.lend();
+        // The balancer counts the partition until its release is due, but the guard's clones stop earlier.
+        let _stop_on_drop = self.stop.clone().drop_guard();
+        let ending = Ending { lease: &*lease, stop: self.stop.child_token() };
         lease.loss().set_role(Role::Leader);
-        tracing::info!(name = lease.name(), token = %self.guard.token(), "became leader");
+        tracing::info!(name = lease.name(), token = %self.held.guard.token(), "became leader");
 
         let visible_until = due_after(INTERVAL);
-        self.work(&lease, work).await;
+        self.work(&lease, ending.stop.clone(), work).await;
 
         // Stop the tasks that the work has spawned, even if the release has to wait.
-        lease.loss().end_guard();
+        drop(ending);
 
         // If no other replica saw this term, all of them would adopt the partition.
-        if !self.guard.is_lost() && Instant::now() < visible_until {
+        if !lease.remaining().is_zero() && Instant::now() < visible_until {
             self.draining.run_until_cancelled(sleep_until(visible_until)).boxed().await;
         }
 
-        // If a blocking task still has the guard, dropping it there releases the lock.
-        if let Some(guard) = Arc::into_inner(self.guard).map(|term| term.guard) {
+        // If a task still has the guard, dropping it there releases the lock.
+        if let Some(guard) = Arc::into_inner(self.held).map(|held| held.guard) {
             step_down(&*lease, guard.into()).boxed().await;
         }
     }
@@ -114,12 +161,21 @@ impl Term {
     async fn work<E: Display>(
         &self,
         lease: &Arc<dyn Lease>,
-        work: impl AsyncFnOnce(Arc<PartitionGuard>, usize) -> Result<(), E>,
+        stop: CancellationToken,
+        work: impl AsyncFnOnce(PartitionGuard, usize) -> Result<(), E>,
     ) {
         let name = lease.name();
+        let guard = PartitionGuard {
+            held: Arc::clone(&self.held),
+            stop,
+            polls: Arc::clone(&self.polls),
+            is_shared: false,
+        };
         let working = async {
-            let work = pin!(work(Arc::clone(&self.guard), self.partition));
+            let work = pin!(work(guard, self.partition));
             if let Some(Err(error)) = while_held(lease, work).await {
+                // Work that fails has no more stopped its tasks than work that is cancelled.
+                lease.loss().set_lent(true);
                 tracing::warn!(name, %error, "the partition's work failed, and will start again");
             }
         };
@@ -127,18 +183,13 @@ impl Term {
         // replica that takes this one over.
         let mut working = pin!(AssertUnwindSafe(working).catch_unwind());
         let counted = poll_fn(|context| {
-            self.guard.polls.fetch_add(1, Ordering::Relaxed);
+            self.polls.fetch_add(1, Ordering::Relaxed);
             let poll = working.as_mut().poll(context);
-            self.guard.polls.fetch_add(1, Ordering::Relaxed);
+            self.polls.fetch_add(1, Ordering::Relaxed);
             poll
         });
 
         let limit = self.drain_timeout;
-        let stop = self.guard.stop.clone();
-        let overdue = async move {
-            stop.cancelled().await;
-            sleep(limit).await;
-        };
         tokio::select! {
             biased;
             ended = counted => {
@@ -146,7 +197,7 @@ impl Term {
                     tracing::warn!(name, "the partition's work panicked, and will start again");
                 }
             }
-            () = overdue.boxed() => {
+            () = overdue(self.stop.cancelled(), limit).boxed() => {
                 tracing::warn!(name, ?limit, "cancelled the partition's work, because it did not return after stop_requested");
             }
         }

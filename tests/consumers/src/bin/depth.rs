@@ -107,6 +107,7 @@ async fn level_9() {
         locker.permits(NAME, 2, 2),
         locker.downgrade(any()),
         locker.revoke(NAME, any()),
+        locker.lead_until(NAME, TIME, work(), async |_| work().await),
         locker.lead_partitions(NAME, 2, async |term, _| term.stop_requested().await),
         locker.lead_partitions_until(NAME, Partitions::new(2), work(), async |_, _| Ok::<_, String>(())),
     }

@@ -59,7 +59,8 @@ async fn leaders_step_down_in_a_shutdown() {
         })
         .await;
         assert_eq!(series, [r#"quorumlock_lost_total{lock="plain",reason="shutdown"} 1"#]);
-        assert_eq!(warnings, [""; 0]);
+        let [warning] = &warnings[..] else { panic!("{warnings:?}") };
+        assert!(warning.ends_with(r#"count=1 locks=["leader:1"]"#), "{warning}");
     }
 }
 

@@ -1,8 +1,10 @@
 //! Leader election.
 
 mod campaign;
+mod clones;
 mod draining;
 mod leading;
 mod partitions;
 mod revocation;
+mod stopping;
 mod terms;

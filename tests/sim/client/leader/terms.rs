@@ -162,7 +162,7 @@ async fn term_that_cannot_move_is_reported_once_and_another_moves_in_its_place()
     assert_eq!(std::iter::from_fn(|| terms.try_recv().ok()).count(), 2);
     assert!(!stuck.lock().unwrap().as_ref().unwrap().is_lost());
     let [warning] = &logs.messages()[..] else { panic!("{:?}", logs.messages()) };
-    assert!(warning.contains("blocked"), "{warning}");
+    assert!(warning.contains("blocked") && warning.contains("clone"), "{warning}");
 }
 
 /// The clone stands for work that does not yield, and whose task therefore cannot cancel it.
@@ -195,24 +195,6 @@ async fn stop_is_requested_as_soon_as_the_lock_is_lost_or_the_future_is_dropped(
         assert!(clone.is_stop_requested());
         assert!(clone.stop_requested().now_or_never().is_some());
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn cancelled_term_signals_a_loss_to_a_clone_that_keeps_its_lock() {
-    let (_cluster, locker) = one_client(1).await;
-    let (leak, mut clones) = unbounded_channel();
-    let replica = spawn_replica(&locker, Partitions::new(1), async move |term, _| {
-        leak.send(term).unwrap();
-        pending().await
-    });
-    let clone = clones.recv().await.unwrap();
-    assert!(timeout(SECS(1), clone.lost()).await.is_err());
-
-    replica.abort();
-    timeout(SECS(1), clone.lost()).await.unwrap();
-    sleep(MINUTE).await;
-    assert!(!clone.is_lost());
-    assert_eq!(held_partitions(&locker).await, 1);
 }
 
 #[tokio::test(start_paused = true)]

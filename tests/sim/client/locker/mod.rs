@@ -1,5 +1,6 @@
 //! The methods of `Locker` for a single lock.
 
+mod blocked_work;
 mod nesting;
 mod own_attempts;
 mod paused_calls;

@@ -7,6 +7,7 @@
 //! | `Held` | A quorum [confirms a renewal](Lease::judge) in time | `Held` |
 //! | `Held` | A renewal [finds the key on too few nodes](Lease::judge) | `Lost`, which keeps its keys |
 //! | `Held` | The validity [expires](Lease::expire), or the client [shuts down](Lease::abandon) | `Lost`, then `Released` |
+//! | `Held` | The client shuts down, and [cannot stop](Lease::leave_to_expire) the holder | `Released`, although the keys stay |
 //! | `Held` | The holder [detaches](Lease::detach) the lock | `Detaching` |
 //! | `Held`, `Lost` | The holder [releases](Lease::release_in_background) the lock or drops its guard | `Released` |
 //! | `Detaching` | The swap succeeds, fails or is cancelled | `Released` |
@@ -19,7 +20,7 @@
 //!
 //! 1. An ended lease is released on every node that may have its key. If it is lost early, the keys
 //!    stay until the validity ends or the guard is dropped, because the holder may rely on the
-//!    validity reported earlier.
+//!    validity reported earlier. The keys of a holder that a shutdown cannot stop are left to expire.
 //! 2. A loss is signalled before the keys are released, because another thread sends the requests.
 //!    The exception is an expiry that the holder's own release detects.
 
@@ -292,6 +293,14 @@ impl Lease {
     pub(crate) fn abandon(&self) {
         self.expire();
         self.lose_and_release(self.state(), Reason::ShutDown);
+    }
+
+    /// Ends the lease as lost, and never releases its keys.
+    pub(crate) fn leave_to_expire(&self) {
+        let mut state = self.state();
+        state.lose();
+        // The keys can only be released with this value.
+        drop(state.claim.lease_mut().release());
     }
 
     fn lose_and_release(&self, mut state: MutexGuard<'_, State>, reason: Reason) {

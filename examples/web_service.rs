@@ -33,27 +33,27 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{get, post},
 };
-use futures::{FutureExt, TryFutureExt};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use quorumlock::{
-    FencingToken, LeadError, LockOptions, Locker, RunError, Schedule,
+    FencedGuard, FencingToken, LockOptions, Locker, RunError, Schedule,
     fenced::sqlx::{CheckError, MIGRATION, check},
 };
 use sqlx::{PgConnection, PgPool, postgres::PgConnectOptions};
 use tokio::{
     net::TcpListener,
     signal,
-    sync::Mutex,
-    task::JoinError,
+    task::{JoinError, JoinSet},
     time::{sleep, timeout},
 };
-use tokio_util::task::TaskTracker;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tracing::Level;
 
 /// How long a crashed or paused replica keeps its locks.
 const TTL: Duration = Duration::from_secs(3);
 /// How long a request waits for the lock. It exceeds the TTL, so requests outlast a crashed holder.
 const REQUEST_WAIT: Duration = Duration::from_secs(8);
 const AUDIT_PERIOD: Duration = Duration::from_secs(5);
+/// How long all parts get to finish their work after a signal.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 const OUTBOX_POLL: Duration = Duration::from_millis(500);
 
@@ -64,6 +64,8 @@ const SCHEMA: &str = "
     CREATE TABLE IF NOT EXISTS outbox (transfer bigint PRIMARY KEY);
     CREATE TABLE IF NOT EXISTS audits (scheduled timestamptz PRIMARY KEY, total bigint);
     INSERT INTO accounts VALUES (1, 1000), (2, 1000), (3, 1000) ON CONFLICT DO NOTHING;";
+
+type Outcome = Result<(), Box<dyn Error + Send + Sync>>;
 
 #[derive(Clone)]
 struct App {
@@ -76,7 +78,9 @@ struct App {
 }
 
 #[tokio::main]
-pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
+pub(crate) async fn main() -> Outcome {
+    // The library reports lost locks and cancelled work through `tracing`.
+    tracing_subscriber::fmt().with_writer(io::stderr).with_max_level(Level::WARN).init();
     let setting = |name: &str| env::var(name).map_err(|error| format!("{name}: {error}"));
     let metrics = PrometheusBuilder::new().install_recorder()?;
     // The service starts even if the lock servers are down. `/ready` fails until they are up.
@@ -103,22 +107,48 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let listener = TcpListener::bind(setting("LISTEN")?).await?;
     println!("listening on {}", listener.local_addr()?);
 
-    // After a signal, each part finishes its current work and starts no more.
-    let stop = shutdown_signal()?.shared();
-    let server = axum::serve(listener, router).with_graceful_shutdown(stop.clone());
-    let leader = relay_outbox(&locker, &pool, stop.clone());
-    let schedule = Schedule::every(AUDIT_PERIOD);
-    let audits =
-        locker.schedule_until("audit", schedule, stop, async |_, at| audit(&pool, at).await);
-    let result =
-        tokio::try_join!(server.into_future().err_into(), leader.err_into(), audits.err_into());
+    // Once `stop` is cancelled, each part finishes its current work and starts no more.
+    let signal = shutdown_signal()?;
+    let stop = CancellationToken::new();
+    let mut parts = JoinSet::new();
+    parts.spawn(serve(listener, router, tasks, stop.clone()));
+    parts.spawn(relay_outbox(locker.clone(), pool.clone(), stop.clone()));
+    parts.spawn(schedule_audits(locker.clone(), pool, stop.clone()));
 
-    // `shutdown` releases every lock, so wait for the remaining critical sections first.
+    // Run until a signal arrives, or a part fails.
+    let mut results = Vec::new();
+    tokio::select! {
+        () = signal => {}
+        result = parts.join_next() => results.extend(result),
+    }
+
+    stop.cancel();
+    let drain = async {
+        while let Some(result) = parts.join_next().await {
+            results.push(result);
+        }
+    };
+    let in_time = timeout(DRAIN_TIMEOUT, drain).await;
+    // This cancels any work that is still running, and names it in a warning.
+    locker.shutdown().await;
+
+    for result in results {
+        result??;
+    }
+    Ok(in_time?)
+}
+
+async fn serve(
+    listener: TcpListener,
+    router: Router,
+    tasks: TaskTracker,
+    stop: CancellationToken,
+) -> Outcome {
+    axum::serve(listener, router).with_graceful_shutdown(stop.cancelled_owned()).await?;
+    // axum does not wait for the tasks of clients that have disconnected.
     tasks.close();
     tasks.wait().await;
-    locker.shutdown().await;
-    pool.close().await;
-    result.map(drop)
+    Ok(())
 }
 
 async fn open_database(url: &str) -> sqlx::Result<PgPool> {
@@ -244,26 +274,20 @@ async fn adjust(connection: &mut PgConnection, account: i64, change: i64) -> Res
     Ok(())
 }
 
-/// Sends receipts while this replica leads. If leadership is lost, `lead_with` cancels the closure
+/// Sends receipts while this replica leads. If leadership is lost, `lead_until` cancels the closure
 /// and campaigns again.
-async fn relay_outbox(locker: &Locker, pool: &PgPool, stop: impl Future) -> Result<(), LeadError> {
-    let busy = Mutex::new(());
-    let leader = locker.lead_with("outbox", async |term| {
+async fn relay_outbox(locker: Locker, pool: PgPool, stop: CancellationToken) -> Outcome {
+    let relay = async |term: &FencedGuard| {
         println!("became the leader with token {}", term.token());
-        loop {
-            let in_step = busy.lock().await;
-            if let Err(error) = send_receipts(pool, term.token()).await {
+        while !stop.is_cancelled() {
+            if let Err(error) = send_receipts(&pool, term.token()).await {
                 eprintln!("cannot send receipts: {error:?}");
             }
-            drop(in_step);
-            sleep(OUTBOX_POLL).await;
+            stop.run_until_cancelled(sleep(OUTBOX_POLL)).await;
         }
-    });
-    tokio::select! {
-        result = leader => result,
-        // The leader finishes its step first, and a follower leaves at once.
-        _ = stop.then(|_| timeout(DRAIN_TIMEOUT, busy.lock())) => Ok(()),
-    }
+    };
+    locker.lead_until("outbox", DRAIN_TIMEOUT, stop.cancelled(), relay).await?;
+    Ok(())
 }
 
 async fn send_receipts(pool: &PgPool, token: FencingToken) -> Result<(), CheckError> {
@@ -280,8 +304,14 @@ async fn send_receipts(pool: &PgPool, token: FencingToken) -> Result<(), CheckEr
     Ok(transaction.commit().await?)
 }
 
+async fn schedule_audits(locker: Locker, pool: PgPool, stop: CancellationToken) -> Outcome {
+    let schedule = Schedule::every(AUDIT_PERIOD);
+    let job = async |_: &FencedGuard, at| audit(&pool, at).await;
+    Ok(locker.schedule_until("audit", schedule, stop.cancelled(), job).await?)
+}
+
 /// The scheduled job. A crash can repeat a run, so the scheduled time is its idempotency key.
-async fn audit(pool: &PgPool, scheduled: SystemTime) -> Result<(), Box<dyn Error + Send + Sync>> {
+async fn audit(pool: &PgPool, scheduled: SystemTime) -> Outcome {
     const RECORD: &str = "INSERT INTO audits SELECT to_timestamp($1), sum(balance) FROM accounts
         ON CONFLICT DO NOTHING";
     let seconds = scheduled.duration_since(UNIX_EPOCH)?.as_secs_f64();

@@ -60,13 +60,21 @@ pub(super) struct Deployment {
     client: Client,
     postgres: Postgres,
     redis_port: u16,
+    lock_url: String,
 }
 
 impl Deployment {
     /// Starts only the database.
     pub(super) async fn new() -> Self {
         let postgres = Postgres::start();
-        Self { client: postgres.connect().await, postgres, redis_port: free_port() }
+        let redis_port = free_port();
+        let lock_url = format!("redis://127.0.0.1:{redis_port}");
+        Self { client: postgres.connect().await, postgres, redis_port, lock_url }
+    }
+
+    /// Makes later replicas keep their locks in the database instead of Redis.
+    pub(super) fn lock_in_the_database(&mut self) {
+        self.lock_url = self.postgres.url();
     }
 
     pub(super) fn start_redis(&self) -> Process {
@@ -83,7 +91,7 @@ impl Deployment {
         command
             .args(["--exact", "web_service::harness::replica", "--nocapture"])
             .env(REPLICA_VARIABLE, "1")
-            .env("LOCK_URL", format!("redis://127.0.0.1:{}", self.redis_port))
+            .env("LOCK_URL", &self.lock_url)
             .env("DATABASE_URL", format!("{}&application_name={port}", self.postgres.url()))
             .env("LISTEN", format!("127.0.0.1:{port}"))
             .stdout(Stdio::null());

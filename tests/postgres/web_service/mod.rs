@@ -1,6 +1,7 @@
 //! Runs `examples/web_service.rs` as real processes.
 
 mod harness;
+mod sigterm;
 
 use std::{
     cell::{Cell, RefCell},

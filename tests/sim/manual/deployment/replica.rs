@@ -9,7 +9,6 @@ use std::{
 
 use quorumlock::{Locker, PartitionGuard, Partitions, RunError, Schedule};
 use tokio::{
-    sync::Mutex,
     task::JoinSet,
     time::{sleep, timeout},
 };
@@ -18,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::Journal;
 
 pub(super) const PARTITIONS: usize = 12;
+const DRAIN: Duration = Duration::from_secs(25);
 const JOB_PERIOD: Duration = Duration::from_secs(10);
 const JOB_TIME: Duration = Duration::from_secs(8);
 const STEP_TIME: Duration = Duration::from_millis(1_700);
@@ -26,20 +26,37 @@ const REQUEST_TIME: Duration = Duration::from_millis(900);
 
 pub(super) type Outcome = Result<(), Box<dyn Error + Send + Sync>>;
 
-pub(super) async fn replica(locker: Locker, journal: Journal, stop: CancellationToken) -> Outcome {
+pub(super) async fn replica(
+    locker: Locker,
+    journal: Journal,
+    sigterm: CancellationToken,
+) -> Outcome {
+    let stop = CancellationToken::new();
     let mut parts = JoinSet::new();
     parts.spawn(serve_requests(locker.clone(), journal.clone(), stop.clone()));
     parts.spawn(partitions(locker.clone(), journal.clone(), stop.clone()));
     parts.spawn(job(locker.clone(), journal.clone(), stop.clone()));
     parts.spawn(leader(locker.clone(), journal, stop.clone()));
 
-    let mut outcome = Ok(());
-    while let Some(ended) = parts.join_next().await {
-        stop.cancel();
-        outcome = outcome.and(ended.unwrap_or_else(|panic| Err(panic.into())));
+    let mut results = Vec::new();
+    tokio::select! {
+        () = sigterm.cancelled() => {}
+        result = parts.join_next() => results.extend(result),
     }
+
+    stop.cancel();
+    let drain = async {
+        while let Some(result) = parts.join_next().await {
+            results.push(result);
+        }
+    };
+    let in_time = timeout(DRAIN, drain).await;
     locker.shutdown().await;
-    outcome
+
+    for result in results {
+        result??;
+    }
+    Ok(in_time?)
 }
 
 async fn serve_requests(locker: Locker, journal: Journal, stop: CancellationToken) -> Outcome {
@@ -77,20 +94,13 @@ async fn job(locker: Locker, journal: Journal, stop: CancellationToken) -> Outco
 }
 
 async fn leader(locker: Locker, journal: Journal, stop: CancellationToken) -> Outcome {
-    let busy = Mutex::new(());
-    let leading = locker.lead_with("outbox-relay", async |_| {
-        loop {
-            sleep(IDLE_TIME).await;
-            let _busy = busy.lock().await;
-            journal.work("leader", None, STEP_TIME).await;
+    let term = async |_: &_| {
+        while !stop.is_cancelled() {
+            if stop.run_until_cancelled(sleep(IDLE_TIME)).await.is_some() {
+                journal.work("leader", None, STEP_TIME).await;
+            }
         }
-    });
-    let drained = async {
-        stop.cancelled().await;
-        timeout(Duration::from_secs(25), busy.lock()).await
     };
-    tokio::select! {
-        result = leading => Ok(result?),
-        in_time = drained => Ok(in_time.map(drop)?),
-    }
+    locker.lead_until("outbox-relay", DRAIN, stop.cancelled(), term).await?;
+    Ok(())
 }

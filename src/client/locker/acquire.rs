@@ -179,6 +179,21 @@ impl Locker {
         self.acquire_as(resource, &LockOptions::new().wait_timeout(Duration::ZERO)).boxed().await
     }
 
+    /// Acquires a lock unless it is held, for a recipe that tries again later.
+    ///
+    /// Slow nodes get as much time as a waiter would give them, and count as unresponsive for a
+    /// moment after each of their late replies, so the call also retries briefly.
+    pub(in crate::client) async fn try_patiently<G: Guard>(
+        &self,
+        name: &str,
+    ) -> Result<G, AcquireError> {
+        let params = self.default_params()?;
+        let node_timeout = params.longest_node_timeout();
+        let wait = node_timeout.saturating_mul(3);
+        let patient = LockParams { wait, may_queue: false, node_timeout, ..params };
+        self.acquire_with_params(name, &patient).boxed().await
+    }
+
     pub(crate) async fn acquire_as<G: Guard>(
         &self,
         name: &str,

@@ -230,6 +230,13 @@ pub(crate) struct LockParams {
 }
 
 impl LockParams {
+    /// The node timeout that a caller reaches if its attempts keep timing out. The limit of 1 s is well
+    /// below the time after which a connection is replaced.
+    pub(crate) fn longest_node_timeout(&self) -> Duration {
+        let limit = self.ttl.checked_div(4).unwrap_or_default().min(Duration::from_secs(1));
+        limit.max(self.node_timeout)
+    }
+
     /// Whether the acquisition joins the lock's queue.
     pub(crate) fn queues(&self) -> bool {
         self.may_queue && !self.wait.is_zero()

@@ -159,7 +159,7 @@ async fn repeat(acquisition: &Acquisition<'_>) -> Result<Granted, AcquireError> 
             attempt.waited = waited;
 
             // In case of a retry, allow more time if a node has timed out.
-            node_timeout = next_timeout(node_timeout, params.ttl, &attempt.nodes);
+            node_timeout = next_timeout(node_timeout, params, &attempt.nodes);
         }
         let left = params.wait.saturating_sub(waited);
         if left.is_zero() || !may_retry(&error, params, quorum.drivers.len()) {

@@ -26,9 +26,6 @@ const MIN_KEEP: Duration = Duration::from_micros(500);
 /// How often a waiter offers its votes in vain before it suspects that the nodes have no queues.
 const MAX_BLIND_OFFERS: u32 = 4;
 
-/// The limit for [`next_timeout`]. It is well below the time after which a connection is replaced.
-const MAX_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// The nodes that a retry is sent to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Again {
@@ -182,10 +179,13 @@ pub(super) fn disconnected_nodes(votes: &VoteCollector) -> Vec<usize> {
 
 /// The node timeout for a waiter's next attempt. It doubles after a timeout, because an equally
 /// short one would fail on slow nodes again and add to their load.
-pub(super) fn next_timeout(current: Duration, ttl: Duration, failed: &NodeReports) -> Duration {
+pub(super) fn next_timeout(
+    current: Duration,
+    params: &LockParams,
+    failed: &NodeReports,
+) -> Duration {
     let timed_out = failed
         .iter()
         .any(|node| matches!(node.outcome, NodeOutcome::Failed(NodeFailure::Timeout { .. })));
-    let limit = ttl.checked_div(4).unwrap_or_default().min(MAX_TIMEOUT);
-    if timed_out { current.saturating_mul(2).min(limit).max(current) } else { current }
+    if timed_out { current.saturating_mul(2).min(params.longest_node_timeout()) } else { current }
 }

@@ -10,9 +10,11 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    failures::Failures,
     handle::Handle,
     membership::{MAX_MEMBERS, Membership},
     plan::{INTERVAL, Join, Planner, Status},
+    probation::trial,
     term::Term,
 };
 use crate::{
@@ -31,6 +33,9 @@ const LONGEST_SUFFIX: &str = "#member-64-of-1024";
 const REACTION_TIME: Duration = Duration::from_secs(4);
 /// Within this time after its drain timeout, a term that is not blocked has ended.
 const CANCELLATION_TIME: Duration = Duration::from_millis(500);
+/// Without this, a replica in a regular crash loop could always be the first to find its predecessor's
+/// locks expired.
+const JOIN_JITTER: Duration = Duration::from_millis(200);
 
 /// A condition that is logged when it begins.
 #[derive(Default)]
@@ -49,7 +54,16 @@ struct Warnings {
     outage: Warning,
     no_room: Warning,
     other_count: Warning,
+    crash_loop: Warning,
     too_many_members: Warning,
+}
+
+/// The result of a round's attempt to be a member.
+enum Joined {
+    Already,
+    Now,
+    /// The next round tries again.
+    Not(AcquireError),
 }
 
 pub(super) struct Balancer {
@@ -62,6 +76,7 @@ pub(super) struct Balancer {
     join_by: Moment,
     membership: Membership,
     planner: Planner,
+    failures: Failures,
     terms: BTreeMap<usize, Handle>,
     acquired: UnboundedSender<Term>,
     /// Cancel this to stop all terms, and to make [`run`](Self::run) return.
@@ -83,6 +98,7 @@ impl Balancer {
         check_runtime()?;
         locker.warn_about_max_hold(name);
 
+        let orphan_after = ttl.max(REACTION_TIME);
         Ok(Self {
             locker: locker.for_lock(name),
             name: name.to_owned(),
@@ -90,8 +106,9 @@ impl Balancer {
             ttl,
             drain_timeout,
             join_by: join_deadline(locker),
-            membership: Membership::new(locker, name, count),
-            planner: Planner::new(ttl.max(REACTION_TIME), drain_timeout),
+            membership: Membership::new(locker, name, count, ttl),
+            planner: Planner::new(orphan_after, drain_timeout),
+            failures: Failures::new(orphan_after),
             terms: BTreeMap::new(),
             acquired,
             draining: CancellationToken::new(),
@@ -122,20 +139,19 @@ impl Balancer {
 
     async fn round(&mut self) -> Result<(), AcquireError> {
         // 1. Check on the running terms.
-        self.terms.retain(|_, term| !term.ended.is_cancelled());
+        self.remove_ended_terms();
         self.terms.values_mut().for_each(Handle::observe);
         self.warn_of_blocked_terms();
 
         // 2. Become or stay a member.
-        let was_member = self.membership.has_joined();
-        let join_error = self.join().await?;
-        let mut outage = join_error.filter(is_outage);
-        let join = if outage.is_some() {
-            Join::Failed
-        } else if !was_member && self.membership.has_joined() {
-            Join::New
-        } else {
-            Join::Unchanged
+        let mut outage = None;
+        let join = match self.stay_a_member().await? {
+            Joined::Now => Join::New,
+            Joined::Not(error) if is_outage(&error) => {
+                outage = Some(error);
+                Join::Failed
+            }
+            Joined::Already | Joined::Not(_) => Join::Unchanged,
         };
 
         // 3. Take or give up partitions.
@@ -154,26 +170,51 @@ impl Balancer {
         self.report(outage.as_ref());
 
         // 5. Wait for the next round.
-        self.locker
-            .background
-            .until_closing(sleep(INTERVAL))
-            .await
-            .ok_or(AcquireError::ShutDown)?;
+        let mut pause = INTERVAL;
+        if matches!(join, Join::New) {
+            let fraction = f64::from(self.locker.random.percent()) / 100.0;
+            pause = pause.saturating_add(JOIN_JITTER.mul_f64(fraction));
+        }
+        self.locker.background.until_closing(sleep(pause)).await.ok_or(AcquireError::ShutDown)?;
         self.locker.backend.closed().map_or(Ok(()), Err)
     }
 
-    /// Returns the error of an attempt that the next round may repeat, and fails with any other.
-    async fn join(&mut self) -> Result<Option<AcquireError>, AcquireError> {
-        match self.membership.join().await {
-            Ok(()) => {
-                self.join_by = join_deadline(&self.locker);
-                Ok(None)
+    fn remove_ended_terms(&mut self) {
+        let now = self.locker.clock.now();
+        self.terms.retain(|partition, term| {
+            if !term.ended.is_cancelled() {
+                return true;
             }
-            Err(error) if error.is_retryable() && self.locker.clock.now() < self.join_by => {
-                Ok(Some(error))
+            if term.activity.has_failed_quickly() {
+                self.failures.record_quick_failure(*partition, now);
+            } else {
+                self.failures.end_streak(*partition);
             }
-            Err(error) => Err(error),
-        }
+            false
+        });
+    }
+
+    /// Fails with an error that a retry cannot fix, or once the time to join has elapsed.
+    async fn stay_a_member(&mut self) -> Result<Joined, AcquireError> {
+        let joined = if self.membership.has_joined() {
+            Joined::Already
+        } else {
+            match self.join().await {
+                Ok(()) => Joined::Now,
+                Err(error) if error.is_retryable() && self.locker.clock.now() < self.join_by => {
+                    return Ok(Joined::Not(error));
+                }
+                Err(error) => return Err(error),
+            }
+        };
+        self.join_by = join_deadline(&self.locker);
+        Ok(joined)
+    }
+
+    async fn join(&mut self) -> Result<(), AcquireError> {
+        self.membership.join().await?;
+        self.planner.joined(self.locker.clock.now().plus(trial(self.ttl)));
+        Ok(())
     }
 
     /// Leaves the members, so that their shares cover the partitions that this replica releases, and
@@ -239,9 +280,16 @@ impl Balancer {
         if plan.should_rejoin && self.has_room() && !is_blocked {
             self.planner.rejoined();
             self.membership.leave().await;
-            return self.membership.join().await;
+            return self.join().await;
         }
 
+        // A lone replica keeps trying, because no other one could take over.
+        if self.membership.has_others() {
+            free.retain(|partition| {
+                let free_since = self.planner.free_since(*partition).unwrap_or(now);
+                !self.failures.should_avoid(*partition, free_since, now)
+            });
+        }
         // The longest wait comes first. Breaking ties at random reduces collisions between replicas.
         free.sort_by_cached_key(|partition| {
             (self.planner.free_since(*partition), self.locker.random.bits())
@@ -279,13 +327,12 @@ impl Balancer {
         loop {
             let wanted = target.saturating_sub(self.leading());
             let batch: Vec<_> = free.by_ref().take(wanted.min(batch_size)).collect();
-            if batch.is_empty() {
+            if batch.is_empty() || !self.has_room() {
                 return Ok(());
             }
 
             let locks: Vec<_> = batch.iter().map(|partition| self.lock_of(*partition)).collect();
-            let results =
-                join_all(locks.iter().map(|lock| self.locker.try_acquire_fenced(lock))).await;
+            let results = join_all(locks.iter().map(|lock| self.locker.try_patiently(lock))).await;
             let mut outcome = Ok(());
             for (partition, result) in batch.into_iter().zip(results) {
                 match result {
@@ -353,6 +400,15 @@ impl Balancer {
                 count = self.count,
                 replicas,
                 "other replicas use a different number of partitions; pass the same count everywhere"
+            );
+        }
+
+        if self.warnings.crash_loop.begins(self.membership.probation.suspects_crash_loop(now)) {
+            tracing::warn!(
+                name,
+                "replicas keep leaving soon after they join, so a new one gets its share only after \
+                 {:?}; check for a replica that restarts in a loop",
+                trial(self.ttl)
             );
         }
 

@@ -2,17 +2,14 @@
 //!
 //! Times are counted in the balancer's rounds, so that a pause of the whole process blames no term.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use tokio_util::sync::CancellationToken;
 
-use super::plan::INTERVAL;
+use super::{
+    activity::{Activity, Progress},
+    plan::INTERVAL,
+};
 use crate::backend::interface::Lease;
 
 pub(super) struct Handle {
@@ -20,10 +17,9 @@ pub(super) struct Handle {
     pub(super) stop: CancellationToken,
     /// Cancelled when the guard is dropped.
     pub(super) ended: CancellationToken,
-    /// Odd while the work is being polled.
-    pub(super) polls: Arc<AtomicU64>,
+    pub(super) activity: Arc<Activity>,
     pub(super) has_warned: bool,
-    observed_polls: u64,
+    observed: Progress,
     blocked_for: Duration,
     stopping_for: Duration,
 }
@@ -35,9 +31,9 @@ impl Handle {
             lease,
             stop: draining.child_token(),
             ended: CancellationToken::new(),
-            polls: Arc::default(),
+            activity: Arc::default(),
             has_warned: false,
-            observed_polls: 0,
+            observed: Progress::default(),
             blocked_for: Duration::ZERO,
             stopping_for: Duration::ZERO,
         }
@@ -58,14 +54,13 @@ impl Handle {
     }
 
     pub(super) fn has_started(&self) -> bool {
-        self.observed_polls > 0
+        self.observed.has_started()
     }
 
     /// Records that a round has passed.
     pub(super) fn observe(&mut self) {
-        let polls = self.polls.load(Ordering::Relaxed);
-        let is_stuck = (polls == 0 || polls % 2 == 1) && polls == self.observed_polls;
-        self.observed_polls = polls;
+        let is_stuck = self.activity.is_stuck_since(self.observed);
+        self.observed = self.activity.progress();
         self.blocked_for =
             if is_stuck { self.blocked_for.saturating_add(INTERVAL) } else { Duration::ZERO };
 

@@ -1,11 +1,15 @@
 //! Tracks the replicas that share the partitions.
 //!
 //! A member holds one of the locks `<name>#member-1` to `#member-64`, its *slot*. It also holds
-//! `<name>#member-<slot>-of-<count>`, so a member without that lock uses another count.
+//! `<name>#member-<slot>-of-<count>`, so a member without that lock uses another count. It takes that
+//! lock first, and leaves if it loses either, so that a slow member does not appear to differ.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::plan::share;
+use super::{
+    plan::share,
+    probation::{Member, Probation},
+};
 use crate::{
     backend::interface::PolledLock,
     client::{guard::LockGuard, locker::Locker},
@@ -15,17 +19,10 @@ use crate::{
 
 pub(super) const MAX_MEMBERS: usize = 64;
 
-/// Sorts by the time of joining.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Member {
-    joined_ms: u64,
-    slot: usize,
-}
-
 struct Own {
     slot: usize,
     guard: LockGuard,
-    count_guard: Option<LockGuard>,
+    count_guard: LockGuard,
 }
 
 pub(super) struct Membership {
@@ -35,12 +32,15 @@ pub(super) struct Membership {
     own: Option<Own>,
     /// The result of the latest complete read, sorted.
     members: Vec<Member>,
+    /// Those of them that count for the shares.
+    counted: Vec<Member>,
+    pub(super) probation: Probation,
     /// Since when the member in each slot has lacked the lock for this replica's count.
     differs_since: BTreeMap<usize, Moment>,
 }
 
 impl Membership {
-    pub(super) fn new(locker: &Locker, name: &str, count: usize) -> Self {
+    pub(super) fn new(locker: &Locker, name: &str, count: usize, ttl: Duration) -> Self {
         let unlimited = LockOptions::new().max_hold(Duration::MAX);
         Self {
             locker: locker.with_options(unlimited).with_reserve(),
@@ -48,6 +48,8 @@ impl Membership {
             count,
             own: None,
             members: Vec::new(),
+            counted: Vec::new(),
+            probation: Probation::new(ttl),
             differs_since: BTreeMap::new(),
         }
     }
@@ -61,40 +63,41 @@ impl Membership {
     }
 
     pub(super) fn has_joined(&self) -> bool {
-        self.own.as_ref().is_some_and(|own| !own.guard.is_lost())
+        self.own.as_ref().is_some_and(|own| !own.guard.is_lost() && !own.count_guard.is_lost())
     }
 
     pub(super) fn is_full(&self) -> bool {
         self.members.len() == MAX_MEMBERS
     }
 
-    /// Acquires whichever of its two locks this replica lacks.
-    pub(super) async fn join(&mut self) -> Result<(), AcquireError> {
-        let mut own = match self.own.take() {
-            Some(own) if !own.guard.is_lost() => own,
-            Some(_) | None => self.take_slot().await?,
-        };
-        if own.count_guard.as_ref().is_none_or(LockGuard::is_lost) {
-            // The slot's previous member may still have this lock. The next call tries again.
-            own.count_guard = self.locker.try_acquire(&self.count_lock(own.slot)).await.ok();
-        }
-        self.own = Some(own);
-        Ok(())
+    /// Whether another member counts for the shares.
+    pub(super) fn has_others(&self) -> bool {
+        self.counted.len() > 1
     }
 
     /// Tries the slots that appear free in random order, or else any slot, to get its refusal.
-    async fn take_slot(&self) -> Result<Own, AcquireError> {
+    pub(super) async fn join(&mut self) -> Result<(), AcquireError> {
+        self.own = None;
         let is_free = |slot: &usize| self.members.iter().all(|member| member.slot != *slot);
         let mut free: Vec<_> = (1..=MAX_MEMBERS).filter(is_free).collect();
         free.sort_by_cached_key(|_| self.locker.random.bits());
-        loop {
-            let slot = free.pop().unwrap_or(1);
-            match self.locker.try_acquire(&self.slot_lock(slot)).await {
-                Ok(guard) => return Ok(Own { slot, guard, count_guard: None }),
+
+        let own = loop {
+            match self.take_slot(free.pop().unwrap_or(1)).await {
+                Ok(own) => break own,
                 Err(error) if error.is_contended() && !free.is_empty() => {}
                 Err(error) => return Err(error),
             }
-        }
+        };
+        self.own = Some(own);
+        self.probation.restart();
+        Ok(())
+    }
+
+    async fn take_slot(&self, slot: usize) -> Result<Own, AcquireError> {
+        let count_guard = self.locker.try_patiently(&self.count_lock(slot)).await?;
+        let guard = self.locker.try_patiently(&self.slot_lock(slot)).await?;
+        Ok(Own { slot, guard, count_guard })
     }
 
     pub(super) async fn leave(&mut self) {
@@ -109,7 +112,7 @@ impl Membership {
         (1..=MAX_MEMBERS).map(|slot| self.slot_lock(slot)).chain(counts).collect()
     }
 
-    /// Returns whether the members have changed, or `None` if a read has failed.
+    /// Returns whether the members that count have changed, or `None` if a read has failed.
     pub(super) fn update(&mut self, reads: &[Option<PolledLock>], now: Moment) -> Option<bool> {
         let (slots, counts) = reads.split_at_checked(MAX_MEMBERS)?;
         let mut members = Vec::new();
@@ -132,16 +135,27 @@ impl Membership {
         }
         self.differs_since = differs_since;
 
-        let has_changed = members != self.members;
+        self.probation.observe(&members, now);
+        let mut counted = members.clone();
+        counted.retain(|member| self.probation.counts(member, now) || self.is_own(member));
+
+        let has_changed = counted != self.counted;
         self.members = members;
+        self.counted = counted;
         Some(has_changed)
+    }
+
+    fn is_own(&self, member: &Member) -> bool {
+        self.own.as_ref().is_some_and(|own| own.slot == member.slot)
     }
 
     /// Returns `None` while this replica should be a member, but is not listed.
     pub(super) fn share(&self) -> Option<usize> {
-        let Some(own) = &self.own else { return self.is_full().then_some(0) };
-        let rank = self.members.iter().position(|member| member.slot == own.slot)?;
-        Some(share(self.count, self.members.len(), rank))
+        if self.own.is_none() {
+            return self.is_full().then_some(0);
+        }
+        let rank = self.counted.iter().position(|member| self.is_own(member))?;
+        Some(share(self.count, self.counted.len(), rank))
     }
 
     /// Counts the members that have not shown this replica's count since `time`.

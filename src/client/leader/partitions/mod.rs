@@ -6,11 +6,17 @@
 //! 2. [plans](plan) which partitions to take and how many to give up;
 //! 3. starts a [`term`] for each lock that it acquires, or signals terms to stop.
 //!
+//! Two rules keep a bad replica from stalling its partitions: one for [crash loops](probation), and one
+//! for [failing work](failures).
+//!
 //! When it drains, it leaves the members, signals all terms and waits for them.
 //!
 //! Exclusion rests only on each partition's lock. Everything else can at worst upset the balance.
 
 mod plan;
+mod probation;
+mod failures;
+mod activity;
 mod handle;
 pub(crate) mod term;
 mod membership;
@@ -100,12 +106,23 @@ impl Locker {
     ///
     /// This future starts the tasks and polls `stop`, so do not join it with one that blocks.
     ///
+    /// # Bad replicas
+    ///
+    /// If a partition's work fails or panics within 4 s, three times in a row, the replica leaves
+    /// that partition to the others for two TTLs. **Slower failures are not detected.** A replica
+    /// without partitions asks for its share again at growing intervals of up to about five minutes.
+    /// Each time, those partitions stall for about 25 s if it still fails. A partition that fails
+    /// on every replica is retried less often, unless there is only one replica.
+    ///
+    /// If a replica leaves within a minute of joining, the older replicas count no newcomer for
+    /// 30 s. If that happens again within ten minutes, they log a warning, and a new replica gets its
+    /// share only after 70 s. These times include the default TTL.
+    ///
     /// # Uneven shares
     ///
     /// The oldest replicas get the larger shares under every name, so prefer one name with many
     /// partitions. A crashed replica counts for one TTL, so a quicker replacement briefly takes
-    /// partitions from the others. On Redis, moves can take longer than 15 s while round trips
-    /// exceed the node timeout.
+    /// partitions from the others. On Redis, moves take longer while round trips exceed the node timeout.
     ///
     /// Any replica takes a partition that has been free for the TTL, or for 4 s if that is longer,
     /// even above its share. Work therefore continues beside a replica that takes nothing, for

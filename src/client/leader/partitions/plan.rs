@@ -4,7 +4,8 @@
 //!    and a departure lowers none, so no partition moves in vain.
 //! 2. A partition that stays free is an *orphan*. Any replica adopts it, and keeps that many more
 //!    until the members change. Giving it up sooner would leave its work undone again.
-//! 3. A member that finds no partition for its share joins again, which is such a change.
+//! 3. A member that finds no partition for its share joins again, which is such a change. It waits
+//!    until it is no longer [new](super::probation), because the others may not have counted it yet.
 //! 4. Replicas that start or recover together wait for one round, in which they count each other.
 
 use std::{collections::BTreeMap, mem, time::Duration};
@@ -15,7 +16,7 @@ use crate::runtime::Moment;
 pub(super) const INTERVAL: Duration = Duration::from_secs(2);
 /// The time in which partitions move, apart from the drain timeout.
 const MOVE_TIME: Duration = Duration::from_secs(10);
-const MAX_REJOIN_DELAY: Duration = Duration::from_secs(900);
+const MAX_REJOIN_DELAY: Duration = Duration::from_secs(240);
 
 /// Returns the share of the member that joined after `rank` others.
 pub(super) fn share(partitions: usize, members: usize, rank: usize) -> usize {
@@ -55,6 +56,8 @@ pub(super) struct Planner {
     adopted: usize,
     /// Since when the replica has found no partition for its share.
     short_since: Option<Moment>,
+    /// Until when the other members may not count this one.
+    new_until: Moment,
     /// Doubles with each attempt, because that can interrupt the work on adopted partitions.
     rejoin_delay: Duration,
 }
@@ -69,6 +72,7 @@ impl Planner {
             free_since: BTreeMap::new(),
             adopted: 0,
             short_since: None,
+            new_until: Moment::ORIGIN,
             rejoin_delay: move_time,
         }
     }
@@ -90,6 +94,10 @@ impl Planner {
     /// The other members could not take their shares either, so the time until now makes no orphans.
     pub(super) fn record_outage(&mut self) {
         self.free_since.clear();
+    }
+
+    pub(super) fn joined(&mut self, new_until: Moment) {
+        self.new_until = new_until;
     }
 
     pub(super) fn members_changed(&mut self) {
@@ -162,7 +170,8 @@ impl Planner {
 
         // A crashed replica's partitions can outlast its membership by up to a TTL.
         let limit = self.rejoin_delay.saturating_add(self.orphan_after);
-        now.since(*self.short_since.get_or_insert(now)) >= limit
+        let short_since = *self.short_since.get_or_insert(now);
+        now.since(short_since.max(self.new_until)) >= limit
     }
 
     pub(super) fn rejoined(&mut self) {

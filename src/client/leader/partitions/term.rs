@@ -1,15 +1,7 @@
 //! One replica's leadership of one partition.
 
 use std::{
-    fmt::Display,
-    future::poll_fn,
-    ops::Deref,
-    panic::AssertUnwindSafe,
-    pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    fmt::Display, future::poll_fn, ops::Deref, panic::AssertUnwindSafe, pin::pin, sync::Arc,
     time::Duration,
 };
 
@@ -17,7 +9,7 @@ use futures::FutureExt;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{handle::Handle, plan::INTERVAL};
+use super::{activity::Activity, failures::QUICK, handle::Handle, plan::INTERVAL};
 use crate::{
     backend::{interface::Lease, loss::Role},
     client::{
@@ -41,8 +33,7 @@ use crate::{
 pub struct PartitionGuard {
     held: Arc<Held>,
     stop: CancellationToken,
-    /// Incremented before and after each poll of the work.
-    polls: Arc<AtomicU64>,
+    activity: Arc<Activity>,
     /// Whether the work can pass the guard to other tasks.
     is_shared: bool,
 }
@@ -64,7 +55,7 @@ impl PartitionGuard {
     #[must_use]
     pub fn is_stop_requested(&self) -> bool {
         // Work that checks the signal can react to it, so it does not count as blocked.
-        self.polls.fetch_add(2, Ordering::Relaxed);
+        self.activity.step();
         self.stop.is_cancelled() || self.is_lost()
     }
 
@@ -105,7 +96,7 @@ impl Deref for PartitionGuard {
 pub(super) struct Term {
     held: Arc<Held>,
     stop: CancellationToken,
-    polls: Arc<AtomicU64>,
+    activity: Arc<Activity>,
     partition: usize,
     drain_timeout: Duration,
     draining: CancellationToken,
@@ -122,7 +113,7 @@ impl Term {
         Self {
             held: Arc::new(Held { guard, _ended: handle.ended.clone().drop_guard() }),
             stop: handle.stop.clone(),
-            polls: Arc::clone(&handle.polls),
+            activity: Arc::clone(&handle.activity),
             partition,
             drain_timeout,
             draining,
@@ -168,38 +159,43 @@ impl Term {
         let guard = PartitionGuard {
             held: Arc::clone(&self.held),
             stop,
-            polls: Arc::clone(&self.polls),
+            activity: Arc::clone(&self.activity),
             is_shared: false,
         };
+        let started = Instant::now();
         let working = async {
             let work = pin!(work(guard, self.partition));
             if let Some(Err(error)) = while_held(lease, work).await {
                 // Work that fails has no more stopped its tasks than work that is cancelled.
                 lease.loss().set_lent(true);
+                self.record_failure(started);
                 tracing::warn!(name, %error, "the partition's work failed, and will start again");
             }
         };
         // A panic that propagated would end this replica's other partitions, and then those of each
         // replica that takes this one over.
         let mut working = pin!(AssertUnwindSafe(working).catch_unwind());
-        let counted = poll_fn(|context| {
-            self.polls.fetch_add(1, Ordering::Relaxed);
-            let poll = working.as_mut().poll(context);
-            self.polls.fetch_add(1, Ordering::Relaxed);
-            poll
-        });
+        let counted =
+            poll_fn(|context| self.activity.during_poll(|| working.as_mut().poll(context)));
 
         let limit = self.drain_timeout;
         tokio::select! {
             biased;
             ended = counted => {
                 if ended.is_err() {
+                    self.record_failure(started);
                     tracing::warn!(name, "the partition's work panicked, and will start again");
                 }
             }
             () = overdue(self.stop.cancelled(), limit).boxed() => {
                 tracing::warn!(name, ?limit, "cancelled the partition's work, because it did not return after stop_requested");
             }
+        }
+    }
+
+    fn record_failure(&self, started: Instant) {
+        if started.elapsed() < QUICK {
+            self.activity.record_quick_failure();
         }
     }
 }

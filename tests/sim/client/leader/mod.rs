@@ -1,5 +1,6 @@
 //! Leader election.
 
+mod bad_replicas;
 mod campaign;
 mod clones;
 mod draining;

@@ -18,7 +18,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    fixture::{DEFAULT_TTL, connect, one_client, process},
+    fixture::{DEFAULT_TTL, connect, one_client, process, set_round_trip},
     logs::Logs,
     support::timing::{MINUTE, MS, SECS},
 };
@@ -84,6 +84,8 @@ async fn only_the_necessary_partitions_move() {
         assert_eq!(starts(&replicas) - before, 12 / members);
     }
 
+    // A member that left sooner would start a probation.
+    sleep(MINUTE).await;
     for index in [3, 0, 4, 1] {
         let leaving = replicas.remove(index);
         let expected = starts(&replicas) + leaving.share();
@@ -337,4 +339,84 @@ async fn no_partition_is_passed_over_while_all_work_returns_at_once() {
         let gaps = last_starts.lock().unwrap().map(|start| start.elapsed());
         assert!(gaps.iter().all(|gap| *gap <= SECS(6)), "{gaps:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_outages_are_no_crash_loop() {
+    let logs = Logs::default();
+    let _capture = logs.capture_warnings();
+    let cluster = SimCluster::new(1);
+    let _replicas = three_replicas(&cluster).await;
+    for _ in 0..4 {
+        cluster.freeze(0);
+        sleep(SECS(15)).await;
+        cluster.thaw(0);
+        sleep(SECS(20)).await;
+    }
+    assert!(!logs.messages().concat().contains("restarts in a loop"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_that_returns_ok_early_is_not_left_to_the_others() {
+    let (_cluster, locker) = one_client(1).await;
+    let starts = Mutex::new(0);
+    let work = async |_: &PartitionGuard, _| *starts.lock().unwrap() += 1;
+    let mut quick = Box::pin(locker.lead_partitions("orders", 1, work));
+    timeout(SECS(1), &mut quick).await.unwrap_err();
+    let other = Replica::start(locker.clone(), 1);
+    timeout(MINUTE, &mut quick).await.unwrap_err();
+    assert_eq!(other.share(), 0);
+    assert!(*starts.lock().unwrap() >= 14);
+}
+
+#[tokio::test(start_paused = true)]
+async fn partitions_work_wherever_an_election_does() {
+    for (nodes, round_trip) in [(3, 260), (3, 600), (1, 900)] {
+        let cluster = SimCluster::new(nodes);
+        let lockers =
+            [process(&cluster).await, process(&cluster).await].map(|(process, locker)| {
+                set_round_trip(&cluster, &process, round_trip);
+                locker
+            });
+        let election = lockers[0].campaign("leader").unwrap();
+        let replicas = lockers.map(|locker| Replica::start(locker, 12));
+        sleep(MINUTE).await;
+        assert!(election.is_leader(), "{nodes} nodes, {round_trip} ms");
+        assert_even(&replicas, 12);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn replica_that_stalls_while_it_joins_does_not_seem_to_differ() {
+    for joined_for in (0..8).map(MS) {
+        let logs = Logs::default();
+        let _capture = logs.capture_warnings();
+        let cluster = SimCluster::new(3);
+        let _replica = Replica::start(connect(&cluster).await, 12);
+
+        // While its future is not polled, this replica only renews the locks that it has.
+        let locker = connect(&cluster).await;
+        let mut slow = Box::pin(locker.lead_partitions("orders", 12, async |_, _| pending().await));
+        timeout(joined_for, &mut slow).await.unwrap_err();
+        sleep(SECS(20)).await;
+        assert_eq!(logs.messages(), [""; 0], "after {joined_for:?}");
+    }
+}
+
+/// The guards are the locks that a replica of 0.1.7 holds. `tests/chaos/released` runs a real one.
+#[tokio::test(start_paused = true)]
+async fn replicas_of_the_previous_release_get_their_share() {
+    let logs = Logs::default();
+    let _capture = logs.capture_warnings();
+    let (cluster, old) = one_client(1).await;
+    let _slot = old.acquire("orders#member-7").await.unwrap();
+    let _count = old.acquire("orders#member-7-of-2").await.unwrap();
+
+    let replica = Replica::start(connect(&cluster).await, 2);
+    sleep(SECS(5)).await;
+    assert_eq!(replica.share(), 1);
+    let members = old.holders_with_prefix("orders#member-").await.unwrap();
+    let own: Vec<_> = members.iter().filter(|(lock, _)| !lock.contains("member-7")).collect();
+    assert_eq!(format!("{}-of-2", own[0].0), own[1].0);
+    assert_eq!(logs.messages(), [""; 0]);
 }

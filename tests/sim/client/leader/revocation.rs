@@ -66,6 +66,16 @@ async fn lone_leader_leads_again_soon() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn lone_leader_leads_within_seconds_once_its_lock_is_freed() {
+    let (locker, _task) = revoked_leader(LockOptions::new().ttl(SECS(12))).await;
+    let revoked = locker.holder("r").await.unwrap().unwrap();
+    assert!(revoked.is_revoked() && revoked.remaining() > SECS(5));
+    locker.force_release("r", &revoked).await.unwrap();
+    sleep(MS(3_100)).await;
+    assert!(locker.holder("r").await.unwrap().is_some_and(|holder| !holder.is_revoked()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn shutdown_and_wait_timeout_end_the_wait() {
     let (locker, task) = revoked_leader(LockOptions::new()).await;
     let started = Instant::now();

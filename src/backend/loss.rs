@@ -15,7 +15,7 @@ use super::{
     metrics::{Held, Reason},
     usage::Usage,
 };
-use crate::runtime::{Mutex, MutexGuard, is_in_runtime};
+use crate::runtime::{Mutex, MutexGuard, is_in_runtime, spawn::let_others_run};
 
 /// How often the clock is polled, because timers do not advance during system suspend.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -100,6 +100,8 @@ struct State {
     guard: GuardState,
     /// Whether a shutdown has cancelled work under the lock.
     is_interrupted: bool,
+    /// How often one of the guard's signals has resolved, modulo 256.
+    resolutions: u8,
     /// How many closures, futures and tokens a loss would cancel. A lent guard counts until it ends.
     workers: u32,
     /// Whether the loss is the expiry of a lock without renewal, and has cancelled nothing.
@@ -313,6 +315,21 @@ impl LossSignal {
 
     fn is_signalled(&self) -> bool {
         self.state().is_signalled()
+    }
+
+    /// Yields once in 256 calls. A loop around a signal that stays ready could otherwise block its
+    /// thread, and with it the renewal and its own cancellation.
+    ///
+    /// tokio's budget is no substitute, because a task that has used it up would never see the signal.
+    pub(crate) async fn after_signal(&self) {
+        let should_yield = {
+            let mut state = self.state();
+            state.resolutions = state.resolutions.wrapping_add(1);
+            state.resolutions == 0
+        };
+        if should_yield {
+            let_others_run().await;
+        }
     }
 
     /// Records work that a loss would cancel.

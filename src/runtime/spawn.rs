@@ -5,7 +5,7 @@ use std::{future::poll_fn, io, mem, task::Poll};
 
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
-    task::{JoinHandle, coop::consume_budget},
+    task::JoinHandle,
 };
 use tracing::{Dispatch, instrument::WithSubscriber, subscriber::NoSubscriber};
 
@@ -133,13 +133,6 @@ pub(crate) async fn let_others_run() {
         Poll::Pending
     })
     .await;
-}
-
-/// Makes a signal that stays ready yield now and then, like tokio's own. A loop around it could
-/// otherwise block its thread, and with it the renewal and its own cancellation.
-pub(crate) async fn cooperative<T>(signal: impl Future<Output = T>) -> T {
-    consume_budget().await;
-    signal.await
 }
 
 /// Whether the caller runs in a tokio runtime. Creating a timer anywhere else panics.

@@ -23,7 +23,7 @@ use crate::{
         interface::{Grant, Lease},
         loss::{self, LossSignal},
     },
-    runtime::{boxed_sync, is_in_runtime, spawn::cooperative},
+    runtime::{boxed_sync, is_in_runtime},
     types::{
         ExtendError, FencingToken, LockOptions, LockParams, NodeFailure, NodeOutcome, NodeReports,
         OwnerId, ReleaseError, validity::valid_for,
@@ -169,7 +169,11 @@ impl LockGuard {
     /// Cancel safe.
     pub async fn lost(&self) {
         let _worker = self.worker();
-        boxed_sync(cooperative(loss::lost(&*self.lease))).await;
+        boxed_sync(async {
+            loss::lost(&*self.lease).await;
+            self.loss().after_signal().await;
+        })
+        .await;
     }
 
     pub(super) fn worker(&self) -> loss::Worker<'_, dyn Lease> {
@@ -228,21 +232,23 @@ impl LockGuard {
     ///
     /// Cancel safe.
     pub async fn at_risk(&self) -> Duration {
-        boxed_sync(cooperative(async move {
-            let listeners = self.lease.loss().listeners();
+        boxed_sync(async move {
+            let listeners = self.loss().listeners();
             loop {
                 // Register before checking the flag, so that no notification is missed.
                 let failed = listeners.at_risk.notified();
-                if self.lease.loss().is_at_risk() {
-                    return self.remaining();
+                if self.loss().is_at_risk() {
+                    break;
                 }
                 tokio::select! {
                     biased;
-                    () = listeners.lost.cancelled() => return Duration::ZERO,
+                    () = listeners.lost.cancelled() => break,
                     () = failed => {}
                 }
             }
-        }))
+            self.loss().after_signal().await;
+            self.remaining()
+        })
         .await
     }
 

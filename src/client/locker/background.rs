@@ -137,7 +137,25 @@ impl Background {
         self.closing.cancel();
         self.tasks.close();
         if !self.tasks.is_empty() && self.cancelled.get().is_none() {
-            timeout(DRAIN_TIMEOUT, self.tasks.wait()).await.ok();
+            let tasks = self.tasks.clone();
+            self.wait_for(DRAIN_TIMEOUT, async move { tasks.wait().await }).await;
+        }
+    }
+
+    /// Waits up to `limit` for `event`, on the client's own thread if it has one. Work that blocks a
+    /// worker can stop the timers of the caller's runtime.
+    pub(super) async fn wait_for(
+        &self,
+        limit: Duration,
+        event: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let wait = async move { timeout(limit, event).await.unwrap_or_default() };
+        let has_dedicated_thread =
+            self.spawner().as_ref().is_some_and(Spawner::has_dedicated_thread);
+        if has_dedicated_thread {
+            self.spawn_untracked(wait).await.ok();
+        } else {
+            wait.await;
         }
     }
 

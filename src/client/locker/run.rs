@@ -79,7 +79,15 @@ pub(crate) fn while_held<T>(
     })
 }
 
-/// Polls `body` while all `locks` are held. Returns `None` if one is lost first.
+/// Calls the closure to which a guard was lent. One that is not `async` can block before it returns
+/// its future.
+pub(crate) fn start<F>(lease: &Arc<impl Expiring + ?Sized>, call: impl FnOnce() -> F) -> F {
+    let locks = [lease.loss()];
+    let _calling = Counted::new(&locks, |usage| &usage.unstoppable);
+    call()
+}
+
+/// Polls `body` as the work of `locks`. Returns `None` if one is lost first.
 pub(in crate::client) async fn until_lost<T>(
     locks: &[&LossSignal],
     is_lost: impl Fn() -> bool,
@@ -165,6 +173,12 @@ impl LockGuard {
             Some(output) if !self.is_lost() => Ok(output),
             _ => Err(RunError::Lost),
         }
+    }
+
+    /// Like [`run`](Self::run), for a step of a recipe, which a shutdown does not report as work.
+    pub(in crate::client) async fn run_step<F: Future>(&self, step: F) -> Option<F::Output> {
+        let output = Box::pin(until_lost(&[], || self.is_lost(), self.lost(), pin!(step))).await;
+        output.filter(|_| !self.is_lost())
     }
 }
 
@@ -280,7 +294,8 @@ impl Locker {
         guard: FencedGuard,
         body: impl AsyncFnOnce(&FencedGuard) -> Result<T, E>,
     ) -> Result<T, E> {
-        let ended = while_held(&guard.lend(), pin!(body(&guard))).await;
+        let lease = guard.lend();
+        let ended = while_held(&lease, pin!(start(&lease, || body(&guard)))).await;
         let has_expired = guard.is_lost();
 
         let was_gone = if self.awaits_release(&guard) {

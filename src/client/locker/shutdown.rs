@@ -11,7 +11,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::FutureExt;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::Locker;
 use crate::{
@@ -45,7 +45,8 @@ impl Locker {
     /// Cancellation cannot stop work that blocks its thread, or that has a clone of a
     /// [`PartitionGuard`](crate::PartitionGuard). Such work gets 500 ms to react to the loss. Its
     /// lock is then left to expire, normally after at least half the TTL. Work that calls this
-    /// method itself does not keep its lock.
+    /// method itself does not keep its lock. Neither does a task that a closure has spawned without such
+    /// a clone, even with `spawn_blocking`; use `block_in_place` instead.
     ///
     /// # Cancel safety
     ///
@@ -55,7 +56,11 @@ impl Locker {
 
         // The steps use tokio timers.
         if !is_in_runtime() {
-            return self.background.spawn_untracked(shutdown.run()).await.unwrap_or_default();
+            let drained = self.background.spawn_untracked(shutdown.run()).await;
+            return drained.unwrap_or_else(|_| Drained {
+                cancelled: self.background.cancelled.get().cloned().unwrap_or_default(),
+                unanswered: Vec::new(),
+            });
         }
 
         let mut unfinished = FinishOnDrop(Some(shutdown.clone()));
@@ -102,7 +107,7 @@ impl Shutdown {
             warn(
                 &names,
                 "the shutdown cancelled running work; before calling shutdown, wait for every task \
-                 that runs under a lock, and for lead_until, schedule_until and lead_partitions_until",
+                 that runs under a lock and for every _until method, or give them more time",
             );
         }
         for lease in &leases {
@@ -120,12 +125,13 @@ impl Shutdown {
             return;
         }
 
-        let stopped = async {
-            while leases.iter().any(is_in_use) {
+        let in_use = leases.clone();
+        let stopped = async move {
+            while in_use.iter().any(is_in_use) {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(CANCELLATION_TIME, stopped).await.ok();
+        self.locker.background.wait_for(CANCELLATION_TIME, stopped).await;
 
         let mut names = Vec::new();
         for lease in leases.iter().filter(|lease| is_in_use(lease)) {

@@ -57,3 +57,16 @@ fn lost_lock_still_terminates_the_descendants() {
     fs::write(held.folder.path().join("finish"), "").unwrap();
     assert_eq!(held.status(), 70);
 }
+
+#[test]
+fn reload_is_not_repeated_for_the_descendants_after_a_normal_exit() {
+    let fleet = Fleet::start(1);
+    let script = r#"
+        trap 'sh -c "sleep 0.3; echo >finished" & exit 0' HUP
+        echo $$ >>pids
+        while :; do sleep 0.05; done"#;
+    let mut held = Held::start(&fleet, &["--single-child", "--ttl=1m"], script, 1);
+    signal(held.quorumlock.id(), Signal::HUP);
+    assert_eq!(held.status(), 0);
+    assert!(has_file(&held, "finished"));
+}

@@ -211,7 +211,8 @@ impl Watcher {
         self.limits.stop(clock::now().saturating_add(self.limits.grace()));
         self.scope.leave();
 
-        if let Recipients::Command { withheld } = &self.recipients {
+        // After a normal exit, the signals were requests to reload or the like.
+        if let (Recipients::Command { withheld }, false) = (&self.recipients, is_normal) {
             for received in withheld {
                 self.scope.forward(*received, self.command, self.daemons);
             }

@@ -24,7 +24,7 @@ use crate::{
             history::Retry,
             schedule::{Occurrence, system_time},
         },
-        locker::run::while_held,
+        locker::run::{start, while_held},
     },
     types::{AcquireError, Retention, millis, retention::occurrence_key, skew::MAX_SKEW},
 };
@@ -51,7 +51,7 @@ impl Scheduler<'_> {
         // repair the job's records on restarted nodes, which only the lock's holder can do.
         let ended = {
             // Pinned apart from `map_err`, whose wrappers would add to the depth of the job's type.
-            let running = pin!(job(&run.guard, system_time(run.at)));
+            let running = pin!(start(&lease, || job(&run.guard, system_time(run.at))));
             let body = pin!(running.map_err(|error| format!("{error:#}")));
             tokio::select! {
                 biased;

@@ -17,7 +17,7 @@ use crate::{
         leader::election::{overdue, step_down},
         locker::run::while_held,
     },
-    runtime::{due_after, spawn::cooperative},
+    runtime::due_after,
 };
 
 /// The lock of one partition, which [`Locker::lead_partitions_until`](crate::Locker::lead_partitions_until)
@@ -26,8 +26,8 @@ use crate::{
 /// The partition is neither released nor started again until every clone of its `Arc` has been
 /// dropped. To store it elsewhere, use [`Arc::downgrade`].
 ///
-/// When the work ends, the remaining clones see a [stop request](Self::is_stop_requested). Unless the
-/// work has returned `Ok`, they also see the lock as [lost](crate::LockGuard::lost), although they
+/// When the work ends, the remaining clones see a [stop request](Self::is_stop_requested), which also
+/// cancels their [`cancellation_token`](crate::LockGuard::cancellation_token). Unless the work has returned `Ok`, they also see the lock as [lost](crate::LockGuard::lost), although they
 /// still keep other replicas from acquiring it.
 #[derive(Debug)]
 pub struct PartitionGuard {
@@ -65,7 +65,9 @@ impl PartitionGuard {
     ///
     /// Cancel safe.
     pub async fn stop_requested(&self) {
-        cooperative(self.stop.run_until_cancelled(self.lost())).await;
+        if self.stop.run_until_cancelled(self.lost()).await.is_none() {
+            self.loss().after_signal().await;
+        }
     }
 
     /// A shutdown does not release the lock while the result has a clone.

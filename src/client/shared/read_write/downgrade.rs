@@ -95,8 +95,8 @@ impl Locker {
         let params = self.default_params().map_err(AcquireError::from)?;
         let slots = self.read_slots(name).map_err(AcquireError::from)?;
         let reader = self.acquiring(READ_LOCK, name);
-        let slot = gate.run(reader.take_slot(&slots, params.wait)).await;
-        let slot = slot.map_err(|_| DowngradeFailure::Lost)??;
+        let slot = gate.run_step(reader.take_slot(&slots, params.wait)).await;
+        let slot = slot.ok_or(DowngradeFailure::Lost)??;
 
         confirm(gate).await?;
         if slot.is_lost() {

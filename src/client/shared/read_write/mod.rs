@@ -214,9 +214,9 @@ impl Locker {
                 Err(error) => return Err(explain(error)),
             };
 
-            // `run` fails if the gate is lost before `step` has finished.
-            let under_gate = gate.borrow().run(Box::pin(step(timeout.left()))).await;
-            let guard = if let Ok(step_result) = under_gate {
+            // The step fails if the gate is lost before it has finished.
+            let under_gate = gate.borrow().run_step(Box::pin(step(timeout.left()))).await;
+            let guard = if let Some(step_result) = under_gate {
                 match step_result.map_err(explain)? {
                     Keep::Slot(slot) => {
                         gate.into().release().await.ok();

@@ -85,7 +85,7 @@ impl Locker {
                 })?;
 
             let requests = try_join_all((0..wanted).map(|_| self.take_slot(slots, left())));
-            let expiry = if let Ok(collected) = gate.run(requests).await {
+            let expiry = if let Some(collected) = gate.run_step(requests).await {
                 let mut guards = collected.map_err(|error| {
                     let cause = || format!("fewer than {wanted} permits are free");
                     error.waited(elapsed()).held_because(cause)

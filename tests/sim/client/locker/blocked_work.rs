@@ -2,12 +2,15 @@
 
 use std::{
     convert::Infallible,
-    sync::{Arc, OnceLock},
+    future::ready,
+    sync::{Arc, OnceLock, mpsc},
     time::Duration,
 };
 
 use futures::FutureExt;
-use quorumlock::{AcquireError, FencedGuard, LockGuard, Locker, OnceError, RunError, Schedule};
+use quorumlock::{
+    AcquireError, FencedGuard, LockGuard, Locker, OnceError, RunError, Schedule, store::MemoryStore,
+};
 use tokio::{sync::Notify, time::timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -17,7 +20,7 @@ use crate::{
     support::{
         blocked::{Blocked, Blocker},
         futures::give_up_after,
-        timing::{HOUR, MINUTE, MS, SECS},
+        timing::{HOUR, LIMIT, MINUTE, MS, SECS},
     },
 };
 
@@ -164,4 +167,25 @@ async fn scheduled_job_that_returns_at_the_loss_has_not_succeeded() {
     let mut shutdown = Box::pin(locker.shutdown());
     timeout(MS(100), &mut shutdown).await.unwrap_err();
     assert_eq!(call.finish().await, Err(AcquireError::ShutDown));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn shutdown_returns_although_the_work_blocks_the_only_worker() {
+    let settings = Locker::builder().store(MemoryStore::new()).ttl(MINUTE).dedicated_thread();
+    let locker = settings.connect().await.unwrap();
+    let (unblock, blocked) = mpsc::channel::<()>();
+    let (started, has_started) = mpsc::channel();
+
+    // This closure blocks even before it returns a future.
+    let client = locker.clone();
+    let closure = move |_: &FencedGuard| {
+        started.send(()).unwrap();
+        ready(Ok::<_, RunError>(blocked.recv_timeout(LIMIT)))
+    };
+    let work = tokio::spawn(async move { client.run("r", closure).await });
+    has_started.recv().unwrap();
+
+    assert_eq!(locker.shutdown().await.cancelled, ["r"]);
+    unblock.send(()).expect("the work is still blocked");
+    assert_eq!(work.await.unwrap(), Err(RunError::Lost));
 }

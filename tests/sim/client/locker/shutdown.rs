@@ -2,7 +2,10 @@
 
 use std::{convert::Infallible, future::pending, pin::pin, time::Duration};
 
-use futures::{FutureExt, future::join3};
+use futures::{
+    FutureExt,
+    future::{join, join3},
+};
 use quorumlock::{
     AcquireError, LeadError, Locker, Partitions, RunError, Schedule, sim::SimCluster,
 };
@@ -12,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     fixture::{
         DEFAULT_TTL, ROUND_TRIP, backends, connect_with, holders, impatient, one_client, pass,
-        timed,
+        timed, two_clients,
     },
     logs::Logs,
     support::{
@@ -202,4 +205,25 @@ async fn shutdown_from_inside_the_work_releases_at_once() {
     guard.run(give_up_after(1, shutdown.as_mut())).await.unwrap_err();
     pass(ROUND_TRIP).await;
     assert_eq!(holders(&cluster), [0; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_for_readers_or_permits_is_not_work() {
+    let (_cluster, locker, other) = two_clients(1).await;
+    let _reader = other.read("rw").await.unwrap();
+    let _permit = other.permit("pool", 2).await.unwrap();
+    let mut waiting = Box::pin(join(locker.write("rw"), locker.permits("pool", 2, 2)));
+    timeout(SECS(1), &mut waiting).await.unwrap_err();
+    assert_eq!(locker.shutdown().await.cancelled, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn synchronous_loop_sees_a_loss_through_the_future() {
+    let (_cluster, locker) = one_client(1).await;
+    let guard = locker.acquire("r").await.unwrap();
+    for _ in 0..1_000 {
+        assert!(guard.lost().now_or_never().is_none());
+    }
+    locker.shutdown().now_or_never();
+    assert!(guard.lost().now_or_never().is_some());
 }

@@ -43,6 +43,8 @@ mod sockets;
 mod tls;
 #[cfg(feature = "rustls")]
 mod renewed_certificates;
+#[cfg(all(feature = "cli", feature = "rustls", target_os = "linux"))]
+mod tls_setups;
 #[cfg(all(feature = "cli", target_os = "linux", target_env = "gnu"))]
 mod verify;
 

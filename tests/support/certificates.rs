@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::{futures::eventually_async, timing::LIMIT};
 
-/// The files `ca`, `cert` and `key`. The certificate suits both a client and the server 127.0.0.1.
+/// The files `ca`, `cert` and `key`. The certificate suits both a client and a server on loopback.
 pub struct Certificates(TempDir);
 
 impl Certificates {
@@ -29,7 +29,7 @@ impl Certificates {
         ca.distinguished_name.push(DnType::CommonName, "CA");
         self.write("ca", &ca.self_signed(&ca_key).unwrap().pem());
 
-        let mut leaf = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        let mut leaf = CertificateParams::new(["127.0.0.1", "::1"].map(str::to_owned)).unwrap();
         leaf.distinguished_name.push(DnType::CommonName, "quorumlock");
         self.write("cert", &leaf.signed_by(&key, &Issuer::new(ca, ca_key)).unwrap().pem());
         self.write("key", &key.serialize_pem());

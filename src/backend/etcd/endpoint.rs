@@ -79,11 +79,17 @@ impl Endpoint {
         self,
         tls: Option<crate::types::tls::files::LiveConfig>,
     ) -> Result<Self, ConfigError> {
+        // tonic would pass the brackets of an IPv6 address on to rustls, even if it makes no handshake.
+        let (host, _port) = self.name.as_str().rsplit_once(':').unwrap_or_default();
+        let named = etcd_client::TlsOptions::new().domain_name(host.trim_matches(['[', ']']));
+
         match (self.url.starts_with("https:"), tls) {
-            (true, Some(tls)) => Ok(Self { channel: ChannelBuilder { tls: Some(tls) }, ..self }),
+            (true, Some(tls)) => {
+                let channel = ChannelBuilder { tls: Some(tls) };
+                Ok(Self { options: self.options.with_tls(named), channel, ..self })
+            }
             (true, None) => {
-                let tls = etcd_client::TlsOptions::new().with_enabled_roots();
-                Ok(Self { options: self.options.with_tls(tls), ..self })
+                Ok(Self { options: self.options.with_tls(named.with_enabled_roots()), ..self })
             }
             (false, Some(_)) => {
                 Err(ConfigError::Incompatible { option: "tls", requirement: "etcds:// URLs" })

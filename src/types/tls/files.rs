@@ -20,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-use fred::rustls::ClientConfig;
+use fred::rustls::{ClientConfig, client::Resumption};
 use tracing::dispatcher::set_default;
 
 use crate::runtime::{Mutex, spawn::current_dispatch};
@@ -47,7 +47,9 @@ impl Source {
             Self::File { label, path } => (*label, path),
         };
         // Symbolic links stay unresolved, because Kubernetes replaces a secret by changing one.
-        let path = path::absolute(path).map_err(|error| unreadable(label, &error))?;
+        // An absolute path survives a change of directory, but may lead through one that the user cannot enter.
+        let absolute = path::absolute(path).ok().filter(|absolute| absolute.exists());
+        let path = absolute.unwrap_or_else(|| path.clone());
         let text = contents(&path).map_err(|error| unreadable(label, &error))?;
         // A pipe can only be read once.
         let file = if path.is_file() { Some((label, path)) } else { None };
@@ -117,6 +119,12 @@ impl LiveConfig {
         mut pems: Pems,
         build: impl Fn(&Pems) -> Result<ClientConfig, String> + Send + 'static,
     ) -> Result<Self, String> {
+        let build = move |pems: &Pems| {
+            let mut config = build(pems)?;
+            // With client certificates, some servers end a handshake that offers an earlier session.
+            config.resumption = Resumption::disabled();
+            Ok::<_, String>(config)
+        };
         let current = Arc::new(Mutex::new(Arc::new(build(&pems)?)));
         let (stop_on_drop, stopped) = mpsc::channel();
         if pems.all().any(|pem| pem.file.is_some()) {

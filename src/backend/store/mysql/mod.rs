@@ -23,6 +23,7 @@ pub(crate) mod admit;
 
 use std::{
     fmt,
+    net::Ipv6Addr,
     sync::{Arc, atomic::Ordering},
 };
 
@@ -186,9 +187,12 @@ impl MySqlStore {
 
     fn new(connections: Connections<MySql>, route: Route, lookups: LookupTimer) -> Self {
         let options = route.options();
+        let host = options.get_host();
+        let port = options.get_port();
         let name = match options.get_socket() {
             Some(path) => path.display().to_string(),
-            None => format!("{}:{}", options.get_host(), options.get_port()),
+            None if host.parse::<Ipv6Addr>().is_ok() => format!("[{host}]:{port}"),
+            None => format!("{host}:{port}"),
         };
         let server = Arc::new(Server::new(connections, route));
         Self { server, name, lookups, reads: Batcher::new(), updates: Batcher::new() }

@@ -46,7 +46,9 @@ pub(crate) fn parse(text: &str) -> Result<MySqlStore, String> {
     }
 
     let options = connect_options(&url)?;
-    let store = MySqlStore::open(&options);
+    // sqlx would pass the brackets of an IPv6 address on to rustls.
+    let host = options.get_host().trim_matches(['[', ']']).to_owned();
+    let store = MySqlStore::open(&options.host(&host));
     // The lookup ignores hyphens, so this finds `allow-replica`.
     let allow_replica = find_parameter(&url, "allowreplica").map(|(_, value)| value);
     match allow_replica.as_deref() {

@@ -1,0 +1,137 @@
+//! TLS in less common setups, through the CLI.
+
+use std::process::{Command, Output};
+
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+};
+
+use crate::support::{Server, certificates::Certificates, process::free_port};
+
+const BINARY: &str = env!("CARGO_BIN_EXE_quorumlock");
+const MUTUAL: &str = "[tls]\nca_file = 'ca'\ncert_file = 'cert'\nkey_file = 'key'";
+const RUN: &[&str] = &["run", "job", "true"];
+
+fn redis(files: &Certificates, extra: &[&str]) -> (Server, u16) {
+    let port = free_port();
+    let [ca, cert, key] = ["ca", "cert", "key"].map(|name| files.path(name));
+    let settings = [
+        ["--tls-port", &port.to_string()],
+        ["--tls-ca-cert-file", &ca],
+        ["--tls-cert-file", &cert],
+        ["--tls-key-file", &key],
+    ];
+    (Server::with_args(&[settings.as_flattened(), extra].concat()), port)
+}
+
+/// Runs the CLI with this `[tls]` table, and with the files' CA as the system's only root.
+fn cli(files: &Certificates, url: &str, tls: &str, args: &[&str]) -> Output {
+    let fleet = if url.starts_with("redis") { "new_fleet = true" } else { "" };
+    files.write("config", &format!("{fleet}\n{tls}"));
+    let mut command = Command::new(BINARY);
+    command.args(["--nodes", url, "--config", &files.path("config")]).args(args);
+    command.env("SSL_CERT_FILE", files.path("ca")).env_remove("SSL_CERT_DIR").output().unwrap()
+}
+
+#[track_caller]
+fn assert_succeeds(output: &Output, case: &str) {
+    assert!(output.status.success(), "{case}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
+fn server_without_a_session_cache_accepts_further_connections() {
+    for protocol in ["TLSv1.2", "TLSv1.3"] {
+        let files = Certificates::generate();
+        let (_server, port) =
+            redis(&files, &["--tls-session-caching", "no", "--tls-protocols", protocol]);
+        let url = format!("rediss://127.0.0.1:{port}");
+        // The lock is held while the inner command runs.
+        let config = files.path("config");
+        let who = ["run", "job", BINARY, "--nodes", &url, "--config", &config, "who"];
+        assert_succeeds(&cli(&files, &url, MUTUAL, &who), protocol);
+    }
+}
+
+/// A path above `PATH_MAX` stands for one through a directory that the user cannot enter, which root could.
+#[test]
+fn relative_files_work_although_their_absolute_paths_do_not() {
+    let files = Certificates::generate();
+    let (_server, port) = redis(&files, &[]);
+    files.write("config", &format!("new_fleet = true\n{MUTUAL}"));
+    let script = r#"
+        cd "$1" && here=$PWD && name=$(printf %0200d 0)
+        for _ in $(seq 25); do mkdir "$name" && cd -P "$name" || exit 99; done
+        cp "$here/ca" "$here/cert" "$here/key" "$here/config" .
+        exec "$2" --nodes "$3" --config config run job true"#;
+    let url = format!("rediss://127.0.0.1:{port}");
+    let args = ["-c", script, "bash", &files.path(""), BINARY, &url];
+    assert_succeeds(&Command::new("bash").args(args).output().unwrap(), "a deep directory");
+}
+
+/// Returns an IPv6 address that leads to `port`, or `None` on a machine without IPv6, as in many containers.
+async fn forward_from_ipv6(port: u16) -> Option<String> {
+    let listener = TcpListener::bind("[::1]:0").await.ok()?;
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let mut server = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+            tokio::spawn(async move { copy_bidirectional(&mut client, &mut server).await });
+        }
+    });
+    Some(address)
+}
+
+async fn assert_ipv6_works(files: &Certificates, port: u16, url: &str, tables: &[&str]) {
+    let Some(address) = forward_from_ipv6(port).await else { return };
+    let url = url.replace("ADDRESS", &address);
+    for tls in tables {
+        assert_succeeds(&cli(files, &url, tls, RUN), &format!("{url} {tls}"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn redis_accepts_an_ipv6_address() {
+    let files = Certificates::generate();
+    let (_server, port) = redis(&files, &["--tls-auth-clients", "no"]);
+    assert_ipv6_works(&files, port, "rediss://ADDRESS", &["", MUTUAL]).await;
+}
+
+#[cfg(feature = "etcd")]
+#[tokio::test(flavor = "multi_thread")]
+async fn etcd_accepts_an_ipv6_address() {
+    let files = Certificates::generate();
+    let etcds =
+        crate::support::etcd::Etcds::with_tls(&["cert", "key"].map(|name| files.path(name)));
+    assert_ipv6_works(&files, etcds.port(0), "etcds://ADDRESS", &["", MUTUAL]).await;
+}
+
+#[cfg(feature = "postgres")]
+#[tokio::test(flavor = "multi_thread")]
+async fn postgres_accepts_an_ipv6_address() {
+    let files = Certificates::generate();
+    let server = crate::support::postgres::Postgres::start();
+    server.write("server.crt", &files.read("cert"));
+    server.write("server.key", &files.read("key"));
+    server.write("postgresql.auto.conf", "ssl=on");
+    server.restart();
+
+    let url = server.tcp_url().replace(&format!("127.0.0.1:{}", server.port()), "ADDRESS");
+    assert_ipv6_works(&files, server.port(), &url, &[MUTUAL]).await;
+    let url = format!("{url}?sslmode=verify-full&sslrootcert={}", files.path("ca"));
+    assert_ipv6_works(&files, server.port(), &url, &[""]).await;
+}
+
+#[cfg(feature = "mysql")]
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn mysql_accepts_an_ipv6_address() {
+    let files = Certificates::generate();
+    let [ca, cert, key] = ["ca", "cert", "key"].map(|name| files.path(name));
+    let settings = [format!("--ssl-cert={cert}"), format!("--ssl-key={key}")];
+    let server = crate::support::mysql::MySql::with_args(&settings.each_ref().map(String::as_str));
+
+    let url = server.url().replace(&format!("127.0.0.1:{}", server.port()), "ADDRESS");
+    let url = format!("{url}?ssl-mode=verify_identity&ssl-ca={ca}");
+    assert_ipv6_works(&files, server.port(), &url, &[""]).await;
+}

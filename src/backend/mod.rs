@@ -11,6 +11,7 @@ pub(crate) mod loss;
 pub(crate) mod local_queue;
 pub(crate) mod slot_turns;
 mod abandoned;
+mod relogin;
 pub(crate) mod headroom;
 pub(crate) mod interface;
 mod batches;

@@ -10,6 +10,7 @@ use std::{
 };
 
 use quorumlock::{Credentials, LockerBuilder, conformance::internal::renewed};
+use tokio::time::{Instant, sleep};
 
 use crate::{
     common::{
@@ -18,7 +19,12 @@ use crate::{
     },
     provider::Provider,
     secrets::{assert_no_password, capture_logs, password, render},
-    support::{Fleet, Server, checks::all_vote, eventually, timing::LIMIT},
+    support::{
+        Fleet, Server,
+        checks::all_vote,
+        eventually,
+        timing::{LIMIT, MS},
+    },
 };
 
 /// Issues the current password of the user `app`, and records the address of each request.
@@ -163,4 +169,37 @@ async fn password_from_the_callback_is_not_printed() {
     });
     let error = connect_error(builder).await;
     assert_no_password(&render(&error));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn user_that_loses_its_permissions_is_replaced() {
+    let server = protected_server();
+    let user = Arc::new(Mutex::new("first"));
+    let logins = Arc::new(AtomicUsize::new(0));
+    let (current, counted) = (Arc::clone(&user), Arc::clone(&logins));
+    let settings = single(server.url()).ttl(LIMIT).max_ttl(LIMIT).renew_every(MS(200));
+    let settings = settings.credentials(move |_| {
+        counted.fetch_add(1, SeqCst);
+        ready(Ok::<_, Infallible>(Credentials::new(*current.lock().unwrap(), "secret")))
+    });
+    set_user(&server, "first", "secret");
+    let locker = settings.connect().await.unwrap();
+    let guard = locker.acquire("held").await.unwrap();
+
+    set_user(&server, "second", "secret");
+    *user.lock().unwrap() = "second";
+    run(&server, &["ACL", "SETUSER", "first", "off", "-@all"]);
+    lock_and_release(&locker).await;
+    renewed(&guard).await;
+    guard.release().await.unwrap();
+
+    let before = logins.load(SeqCst);
+    let started = Instant::now();
+    run(&server, &["ACL", "SETUSER", "second", "resetkeys"]);
+    for _ in 0..100 {
+        locker.try_acquire("denied").await.unwrap_err();
+        sleep(MS(5)).await;
+    }
+    let attempts = u64::try_from(logins.load(SeqCst) - before).unwrap();
+    assert!(attempts <= 1 + started.elapsed().as_secs(), "{attempts}");
 }

@@ -41,7 +41,8 @@ impl LockerBuilder {
     /// to 30 s, so that it can fill its cache. Its error messages appear in the client's errors and logs.
     ///
     /// Open connections are not re-authenticated. If the server closes one when its token expires,
-    /// the client reconnects and keeps its locks. This option works on Redis and PostgreSQL.
+    /// the client reconnects and keeps its locks. It also reconnects if the server starts to deny the
+    /// user, for example after a `DROP ROLE`. This option works on Redis and PostgreSQL.
     ///
     /// # Examples
     ///

@@ -20,6 +20,7 @@ mod cli;
 #[cfg(all(feature = "cli", feature = "rustls"))]
 mod libpq;
 mod read_only;
+mod rotation;
 #[cfg(all(feature = "sqlx", feature = "rustls"))]
 mod pool_settings;
 

@@ -3,6 +3,7 @@
 use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 
 use super::*;
+use crate::support::timing::{LIMIT, MS};
 
 #[tokio::test]
 async fn new_connections_follow_the_password_but_not_a_move() {
@@ -32,4 +33,29 @@ async fn new_connections_follow_the_password_but_not_a_move() {
         assert!(error.to_string().contains("settings have changed"), "{error}");
     }
     assert_eq!(pool.size(), 0);
+}
+
+/// The session of a dropped user keeps its privileges on the database, but loses those on tables.
+#[tokio::test(flavor = "multi_thread")]
+async fn dropped_user_is_replaced_and_keeps_its_locks() {
+    let server = MySql::start();
+    Locker::open(&server.url()).await.unwrap().shutdown().await;
+    let login = |user: &str| {
+        server.sql(&format!(
+            "CREATE USER {user} IDENTIFIED BY 'secret';
+            GRANT SELECT, INSERT, UPDATE, DELETE ON app.quorumlock_entries TO {user};
+            GRANT SELECT, INSERT, UPDATE, DELETE ON app.quorumlock_state TO {user}"
+        ));
+        server.url().parse::<MySqlConnectOptions>().unwrap().username(user).password("secret")
+    };
+    let pool = MySqlPool::connect_lazy_with(login("first"));
+    let settings = Locker::builder().store(MySqlStore::with_settings_of(&pool));
+    let locker = settings.ttl(LIMIT).renew_every(MS(200)).connect().await.unwrap();
+    let guard = locker.acquire("held").await.unwrap();
+
+    pool.set_connect_options(login("second"));
+    server.sql("DROP USER first");
+    locker.acquire("new").await.unwrap().release().await.unwrap();
+    quorumlock::conformance::internal::renewed(&guard).await;
+    guard.release().await.unwrap();
 }

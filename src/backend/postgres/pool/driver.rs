@@ -15,6 +15,7 @@
 //! | A batch or ping starts | Opened, if it was closed | Runs first, if pending |
 //! | Connecting fails | Stays closed; after a batch, all queued calls fail | Unchanged |
 //! | The transaction commits or rolls back | Stays open | Done, unless the cleanup itself failed |
+//! | The transaction is denied | [Replaced](crate::backend::relogin) if a new login succeeds, and the batch is repeated | Unchanged |
 //! | The transaction is in doubt | Closed; after a batch, all queued calls fail | Pending |
 //! | A renewal or probe is overdue (`Reserved`) | Replaced | Pending |
 //! | The server closes the idle connection | Closed | Unchanged |
@@ -48,6 +49,7 @@ use crate::{
         connection::{Connection, Rows},
         connector::Connector,
     },
+    backend::relogin::Relogins,
     runtime::{Clock, Moment, due_after},
     types::NodeFailure,
 };
@@ -113,6 +115,7 @@ pub(super) struct Driver {
     connection: Option<Connection>,
     pub(super) label: Label,
     cleanup: Cleanup,
+    relogins: Relogins,
     inbox: mpsc::UnboundedReceiver<Request>,
     /// Requests that were taken from the inbox but not sent yet.
     queued: VecDeque<Request>,
@@ -136,6 +139,7 @@ impl Driver {
             connection: None,
             label: Label::random(),
             cleanup: Cleanup::Done,
+            relogins: Relogins::default(),
             inbox,
             queued: VecDeque::new(),
             clock,
@@ -190,7 +194,14 @@ impl Driver {
             return;
         }
 
-        match self.execute(&mut batch).await {
+        let is_new_login = self.connection.is_none();
+        let mut result = self.execute(&mut batch).await;
+        let is_denied = matches!(result, Err(NodeFailure::Unfit { .. }));
+        if is_denied && !is_new_login && self.log_in_again().await {
+            result = self.execute(&mut batch).await;
+        }
+
+        match result {
             Ok((sent, results)) => {
                 for (request, rows) in batch.into_iter().zip(results) {
                     request.reply_to.send(Ok(Reply { rows, sent, is_repeated: false })).ok();
@@ -204,6 +215,18 @@ impl Driver {
                 }
             }
         }
+    }
+
+    /// Returns whether the connection was replaced. The old one stays otherwise, because it may still
+    /// be allowed to renew locks.
+    async fn log_in_again(&mut self) -> bool {
+        if !self.relogins.denied(self.clock.now()) {
+            return false;
+        }
+        let Ok(connection) = self.connector.open().await else { return false };
+        tracing::debug!(node = %self.connector.name(), role = self.role.name(), "logged in again after a denial");
+        self.connection = Some(connection);
+        true
     }
 
     /// Takes the calls for one transaction from the queue, without those that were cancelled.

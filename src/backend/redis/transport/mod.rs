@@ -289,6 +289,10 @@ impl Node for RedisNode {
         &self.name
     }
 
+    fn has_changing_login(&self) -> bool {
+        self.connector.has_callback()
+    }
+
     async fn connect(&self, stale: &[LinkId]) -> Result<RedisLink, NodeFailure> {
         let limit = self.connector.timeout;
         let attempt = Box::pin(self.connect_and_set_up(stale));

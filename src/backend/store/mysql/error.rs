@@ -33,6 +33,11 @@ pub(super) fn needs_new_connection(error: &Error) -> bool {
     is_read_only(error) || matches!(number(error), Some(1047 | 1053 | 1927 | 3101 | 4031))
 }
 
+/// Whether access to the database, a table or a column is denied.
+pub(super) fn is_denied(error: &Error) -> bool {
+    matches!(number(error), Some(1044 | 1142 | 1143))
+}
+
 /// Whether the server does not know the statement, or the account lacks a privilege for it.
 pub(super) fn is_unsupported_or_denied(error: &Error) -> bool {
     matches!(number(error), Some(SYNTAX | 1142 | 1227 | 1235))
@@ -81,8 +86,7 @@ pub(super) fn number(error: &Error) -> Option<u16> {
 pub(super) fn of_statement(error: Error) -> StoreError {
     let message = error.as_database_error().map_or("", |error| error.message());
     match number(&error) {
-        // Access to the database, a table or a column is denied.
-        Some(1044 | 1142 | 1143) => StoreError::rejected(format!(
+        Some(_) if is_denied(&error) => StoreError::rejected(format!(
             "{message}; grant SELECT, INSERT, UPDATE and DELETE on quorumlock_entries and quorumlock_state, \
              and either grant CREATE, or run the output of `quorumlock schema` (MySqlStore::SCHEMA) as a migration"
         )),

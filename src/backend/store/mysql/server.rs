@@ -16,10 +16,16 @@ use super::{
     sql,
     updates::{self, Update},
 };
-use crate::backend::store::{
-    connections::{Checkout, Connections, Urgency},
-    entry::Stored,
-    error::{Result, StoreError},
+use crate::{
+    backend::{
+        relogin::Relogins,
+        store::{
+            connections::{Checkout, Connections, Urgency},
+            entry::Stored,
+            error::{Result, StoreError},
+        },
+    },
+    runtime::{Clock, Mutex},
 };
 
 /// The part of the store that its batches share.
@@ -29,6 +35,7 @@ pub(super) struct Server {
     pub(super) role: Role,
     pub(super) monitor: Monitor,
     route: Route,
+    relogins: Mutex<Relogins>,
 }
 
 impl Server {
@@ -39,6 +46,7 @@ impl Server {
             role: Role::default(),
             monitor: Monitor::default(),
             route,
+            relogins: Mutex::default(),
         }
     }
 
@@ -133,6 +141,12 @@ impl Server {
                 call.succeeded();
                 checkout.keep();
             }
+            // The user may have been dropped, and a new connection gets the current login.
+            Err(error)
+                if error::is_denied(error) && !checkout.is_new() && self.may_log_in_again() =>
+            {
+                checkout.discard(&self.connections).await;
+            }
             // The server has rejected a statement, but the connection is still usable.
             Err(error @ Error::Database(_)) if !error::needs_new_connection(error) => {
                 checkout.keep();
@@ -144,6 +158,10 @@ impl Server {
             Err(_) => {}
         }
         result.map_err(error::of_statement)?
+    }
+
+    fn may_log_in_again(&self) -> bool {
+        self.relogins.lock().denied(Clock::System.now())
     }
 
     /// Disposes of a connection on which [`set_up`] has failed.

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::{sync::Notify, time::sleep};
+use tokio::{sync::Notify, task::coop::consume_budget, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -15,7 +15,7 @@ use super::{
     metrics::{Held, Reason},
     usage::Usage,
 };
-use crate::runtime::{Mutex, MutexGuard, is_in_runtime, spawn::let_others_run};
+use crate::runtime::{Mutex, MutexGuard, is_in_runtime};
 
 /// How often the clock is polled, because timers do not advance during system suspend.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -100,7 +100,7 @@ struct State {
     guard: GuardState,
     /// Whether a shutdown has cancelled work under the lock.
     is_interrupted: bool,
-    /// How often one of the guard's signals has resolved, modulo 256.
+    /// How often one of the guard's signals has resolved. Saturates.
     resolutions: u8,
     /// How many closures, futures and tokens a loss would cancel. A lent guard counts until it ends.
     workers: u32,
@@ -317,18 +317,18 @@ impl LossSignal {
         self.state().is_signalled()
     }
 
-    /// Yields once in 256 calls. A loop around a signal that stays ready could otherwise block its
-    /// thread, and with it the renewal and its own cancellation.
+    /// Lets the task yield once it has used up tokio's budget. A loop around a signal that stays ready
+    /// could otherwise block its thread, and with it the renewal and its own cancellation.
     ///
-    /// tokio's budget is no substitute, because a task that has used it up would never see the signal.
+    /// The first calls are free, so that blocking code sees the signal even without a budget.
     pub(crate) async fn after_signal(&self) {
-        let should_yield = {
+        let is_repeated = {
             let mut state = self.state();
-            state.resolutions = state.resolutions.wrapping_add(1);
-            state.resolutions == 0
+            state.resolutions = state.resolutions.saturating_add(1);
+            state.resolutions == u8::MAX
         };
-        if should_yield {
-            let_others_run().await;
+        if is_repeated {
+            consume_budget().await;
         }
     }
 

@@ -7,7 +7,10 @@ use futures::FutureExt;
 use crate::{
     client::{
         guard::{Guard, LockGuard},
-        locker::{Locker, run::while_held},
+        locker::{
+            Locker,
+            run::{start, while_held},
+        },
     },
     types::{AcquireError, LockOptions, ReleaseError},
 };
@@ -122,7 +125,7 @@ impl Locker {
         let mut guard: G =
             self.acquire_as(name, &options).boxed().await.map_err(WithLockError::Acquire)?;
         let lease = guard.borrow().lend();
-        let value = while_held(&lease, pin!(body(&mut guard))).await;
+        let value = while_held(&lease, pin!(start(&lease, || body(&mut guard)))).await;
         let released = guard.into().release().boxed().await;
         match (value, released) {
             (Some(value), Ok(())) => Ok(value),

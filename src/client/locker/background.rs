@@ -137,25 +137,28 @@ impl Background {
         self.closing.cancel();
         self.tasks.close();
         if !self.tasks.is_empty() && self.cancelled.get().is_none() {
-            let tasks = self.tasks.clone();
-            self.wait_for(DRAIN_TIMEOUT, async move { tasks.wait().await }).await;
+            let finished = || {
+                let tasks = self.tasks.clone();
+                async move { tasks.wait().await }
+            };
+            self.wait_for(DRAIN_TIMEOUT, finished).await;
         }
     }
 
-    /// Waits up to `limit` for `event`, on the client's own thread if it has one. Work that blocks a
-    /// worker can stop the timers of the caller's runtime.
-    pub(super) async fn wait_for(
+    /// Waits up to `limit` for an `event`, on both the client's runtime and the caller's. Work that
+    /// blocks a worker can stop the timers of either.
+    pub(super) async fn wait_for<F: Future<Output = ()> + Send + 'static>(
         &self,
         limit: Duration,
-        event: impl Future<Output = ()> + Send + 'static,
+        event: impl Fn() -> F,
     ) {
-        let wait = async move { timeout(limit, event).await.unwrap_or_default() };
-        let has_dedicated_thread =
-            self.spawner().as_ref().is_some_and(Spawner::has_dedicated_thread);
-        if has_dedicated_thread {
-            self.spawn_untracked(wait).await.ok();
-        } else {
-            wait.await;
+        let watched_by_client = event();
+        let on_client =
+            self.spawn_untracked(async move { timeout(limit, watched_by_client).await });
+        tokio::select! {
+            biased;
+            _ = timeout(limit, event()) => {}
+            Ok(_) = on_client => {}
         }
     }
 

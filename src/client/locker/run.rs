@@ -1,13 +1,13 @@
 //! Runs work under a lock, and cancels it if the lock is lost.
 
 use std::{
-    future::poll_fn,
+    future::{Pending, pending, poll_fn},
     pin::{Pin, pin},
     sync::Arc,
     task::Poll,
 };
 
-use futures::FutureExt;
+use futures::{FutureExt, future::Either};
 
 use super::{
     Locker,
@@ -79,12 +79,15 @@ pub(crate) fn while_held<T>(
     })
 }
 
-/// Calls the closure to which a guard was lent. One that is not `async` can block before it returns
-/// its future.
-pub(crate) fn start<F>(lease: &Arc<impl Expiring + ?Sized>, call: impl FnOnce() -> F) -> F {
+/// Calls the closure to which a guard was lent, unless the lock is lost. A closure that is not
+/// `async` can block before it returns its future.
+pub(crate) fn start<F: Future>(
+    lease: &Arc<impl Expiring + ?Sized>,
+    call: impl FnOnce() -> F,
+) -> Either<F, Pending<F::Output>> {
     let locks = [lease.loss()];
     let _calling = Counted::new(&locks, |usage| &usage.unstoppable);
-    call()
+    if lease.usable_for().is_zero() { Either::Right(pending()) } else { Either::Left(call()) }
 }
 
 /// Polls `body` as the work of `locks`. Returns `None` if one is lost first.

@@ -125,12 +125,7 @@ impl Shutdown {
             return;
         }
 
-        let in_use = leases.clone();
-        let stopped = async move {
-            while in_use.iter().any(is_in_use) {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
+        let stopped = || until_unused(leases.clone());
         self.locker.background.wait_for(CANCELLATION_TIME, stopped).await;
 
         let mut names = Vec::new();
@@ -152,6 +147,12 @@ impl Shutdown {
 
 fn is_in_use(lease: &Arc<dyn Lease>) -> bool {
     !lease.loss().usage.unstoppable.is_zero() && !lease.remaining().is_zero()
+}
+
+async fn until_unused(leases: Vec<Arc<dyn Lease>>) {
+    while leases.iter().any(is_in_use) {
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 fn warn(names: &[String], message: &str) {

@@ -70,3 +70,27 @@ fn reload_is_not_repeated_for_the_descendants_after_a_normal_exit() {
     assert_eq!(held.status(), 0);
     assert!(has_file(&held, "finished"));
 }
+
+#[test]
+fn descendants_receive_the_signal_that_stopped_the_command_but_no_earlier_reload() {
+    let fleet = Fleet::start(1);
+    // Background jobs of a shell ignore SIGQUIT unless it is reset.
+    let script = r#"
+        trap 'echo >reloaded' HUP
+        trap 'exit 0' TERM QUIT
+        env --default-signal sh -c '
+            trap "echo >terminated; exit" TERM
+            trap "echo >quit; exit" QUIT
+            echo $$ >>pids
+            while :; do sleep 0.05; done' &
+        echo $$ >>pids
+        while :; do sleep 0.05; done"#;
+    for (stop, file) in [(Signal::TERM, "terminated"), (Signal::QUIT, "quit")] {
+        let mut held = Held::start(&fleet, &["--single-child", "--ttl=1m"], script, 2);
+        signal(held.quorumlock.id(), Signal::HUP);
+        eventually("the reload", LIMIT, || has_file(&held, "reloaded"));
+        signal(held.quorumlock.id(), stop);
+        held.status();
+        assert!(has_file(&held, file), "{stop:?}");
+    }
+}

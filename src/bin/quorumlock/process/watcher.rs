@@ -179,6 +179,8 @@ impl Watcher {
             (Recipients::Command { withheld }, Some(command)) => {
                 self.scope.forward_to_command(received, command);
                 if TERMINATION_SIGNALS.contains(&received.signal) && !withheld.contains(&received) {
+                    // The command has survived an earlier SIGHUP, so that was a request to reload.
+                    withheld.retain(|earlier| earlier.signal != Signal::HUP);
                     withheld.push(received);
                 }
             }
@@ -211,9 +213,9 @@ impl Watcher {
         self.limits.stop(clock::now().saturating_add(self.limits.grace()));
         self.scope.leave();
 
-        // After a normal exit, the signals were requests to reload or the like.
-        if let (Recipients::Command { withheld }, false) = (&self.recipients, is_normal) {
-            for received in withheld {
+        if let Recipients::Command { withheld } = &self.recipients {
+            let was_reload = |received: &Received| is_normal && received.signal == Signal::HUP;
+            for received in withheld.iter().filter(|received| !was_reload(received)) {
                 self.scope.forward(*received, self.command, self.daemons);
             }
         }

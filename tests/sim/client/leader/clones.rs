@@ -2,7 +2,7 @@
 
 use std::{future::pending, sync::Arc, time::Duration};
 
-use futures::FutureExt;
+use futures::{FutureExt, future::select};
 use quorumlock::{LeadError, Locker, PartitionGuard, Partitions, sim::SimCluster};
 use tokio::{
     sync::mpsc::{UnboundedReceiver, unbounded_channel},
@@ -129,10 +129,11 @@ async fn loops_around_signals_that_stay_ready_yield() {
     let clone = replica.next_clone().await;
     clone.lost().await;
 
-    let signals: [fn(&PartitionGuard) -> futures::future::BoxFuture<'_, ()>; 3] = [
+    let signals: [fn(&PartitionGuard) -> futures::future::BoxFuture<'_, ()>; 4] = [
         |term| term.lost().boxed(),
         |term| term.at_risk().map(drop).boxed(),
         |term| term.stop_requested().boxed(),
+        |term| select(term.lost().boxed(), term.at_risk().boxed()).map(drop).boxed(),
     ];
     for signal in signals {
         tokio::task::yield_now().await;

@@ -1,13 +1,18 @@
 //! Shutdowns that time out, are cancelled, or cancel work.
 
-use std::{convert::Infallible, future::pending, pin::pin, time::Duration};
+use std::{
+    convert::Infallible,
+    future::{Ready, pending},
+    pin::pin,
+    time::Duration,
+};
 
 use futures::{
     FutureExt,
     future::{join, join3},
 };
 use quorumlock::{
-    AcquireError, LeadError, Locker, Partitions, RunError, Schedule, sim::SimCluster,
+    AcquireError, FencedGuard, LeadError, Locker, Partitions, RunError, Schedule, sim::SimCluster,
 };
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -226,4 +231,34 @@ async fn synchronous_loop_sees_a_loss_through_the_future() {
     }
     locker.shutdown().now_or_never();
     assert!(guard.lost().now_or_never().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn biased_select_never_overlooks_a_loss() {
+    let (_cluster, locker) = one_client(1).await;
+    let guard = locker.acquire("r").await.unwrap();
+    locker.shutdown().await;
+    for _ in 0..1_000 {
+        tokio::select! {
+            biased;
+            () = guard.lost() => {}
+            () = async {} => panic!("the work ran after the loss"),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn closure_is_not_called_if_the_lock_is_lost_first() {
+    let (_cluster, locker) = one_client(1).await;
+    // The log of the election is the last step before the call.
+    let client = locker.clone();
+    let shut_down = move || {
+        client.shutdown().now_or_never();
+        std::io::sink()
+    };
+    let subscriber = tracing_subscriber::fmt().with_writer(shut_down).finish();
+    let _logging = tracing::subscriber::set_default(subscriber);
+
+    let term = |_: &FencedGuard| -> Ready<()> { panic!("called without the lock") };
+    assert!(locker.lead_with("l", term).await.is_err());
 }

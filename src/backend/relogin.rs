@@ -1,15 +1,16 @@
 //! Decides when a denial is a reason to log in again.
 //!
 //! A server can keep the sessions of a user that has been dropped, and deny everything that they
-//! request. A new connection then gets the current login. If the denial lasts, the pause between two
-//! attempts doubles, so that it causes no storm of connections.
+//! request. A new connection then gets the current login. That login can arrive late, so the attempts
+//! are frequent while locks may still be valid. They then slow down, so that a lasting denial causes
+//! no storm of connections.
 
 use std::time::Duration;
 
 use crate::runtime::Moment;
 
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
-const MAX_PAUSE: Duration = Duration::from_secs(30);
+const MIN_PAUSE: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(10);
 /// A denial has ended if none follows within this time. Clients probe a server that denies them more often.
 const ENDS_AFTER: Duration = Duration::from_secs(5);
 
@@ -20,9 +21,9 @@ pub(super) struct Relogins {
 
 #[derive(Debug)]
 struct Denial {
+    first: Moment,
     latest: Moment,
     latest_attempt: Moment,
-    pause: Duration,
 }
 
 impl Relogins {
@@ -30,15 +31,15 @@ impl Relogins {
     pub(super) fn denied(&mut self, now: Moment) -> bool {
         let lasting = self.denial.as_mut().filter(|denial| now.since(denial.latest) < ENDS_AFTER);
         let Some(denial) = lasting else {
-            self.denial = Some(Denial { latest: now, latest_attempt: now, pause: FIRST_PAUSE });
+            self.denial = Some(Denial { first: now, latest: now, latest_attempt: now });
             return true;
         };
 
         denial.latest = now;
-        let is_due = now.since(denial.latest_attempt) >= denial.pause;
+        let pause = now.since(denial.first).div_f64(5.0).clamp(MIN_PAUSE, MAX_PAUSE);
+        let is_due = now.since(denial.latest_attempt) >= pause;
         if is_due {
             denial.latest_attempt = now;
-            denial.pause = denial.pause.saturating_mul(2).min(MAX_PAUSE);
         }
         is_due
     }
@@ -56,11 +57,11 @@ mod tests {
 
     #[test]
     fn lasting_denial_backs_off() {
-        assert_eq!(attempts(0..100), [0, 1, 3, 7, 15, 31, 61, 91]);
+        assert_eq!(attempts(0..70), [0, 1, 2, 3, 4, 5, 7, 9, 12, 15, 19, 24, 30, 38, 48, 58, 68]);
     }
 
     #[test]
     fn each_rotation_is_answered_at_once() {
-        assert_eq!(attempts((0..10).chain([16, 22])), [0, 1, 3, 7, 16, 22]);
+        assert_eq!(attempts((0..50).chain([55, 56])).last(), Some(&56));
     }
 }

@@ -186,20 +186,28 @@ async fn user_that_loses_its_permissions_is_replaced() {
     let locker = settings.connect().await.unwrap();
     let guard = locker.acquire("held").await.unwrap();
 
-    set_user(&server, "second", "secret");
-    *user.lock().unwrap() = "second";
-    run(&server, &["ACL", "SETUSER", "first", "off", "-@all"]);
-    lock_and_release(&locker).await;
-    renewed(&guard).await;
+    for (old, new, denial) in [("first", "second", "-@all"), ("second", "third", "resetkeys")] {
+        set_user(&server, new, "secret");
+        *user.lock().unwrap() = new;
+        run(&server, &["ACL", "SETUSER", old, denial]);
+        renewed(&guard).await;
+        renewed(&guard).await;
+        lock_and_release(&locker).await;
+    }
     guard.release().await.unwrap();
 
+    // Without a successor, the connection stays open.
     let before = logins.load(SeqCst);
     let started = Instant::now();
-    run(&server, &["ACL", "SETUSER", "second", "resetkeys"]);
-    for _ in 0..100 {
+    let connections = || server.command(&["CLIENT", "ID"]).into_int();
+    run(&server, &["ACL", "SETUSER", "third", "-@all"]);
+    let first_id = connections();
+    while logins.load(SeqCst) < before + 2 {
+        assert!(started.elapsed() < LIMIT);
         locker.try_acquire("denied").await.unwrap_err();
         sleep(MS(5)).await;
     }
     let attempts = u64::try_from(logins.load(SeqCst) - before).unwrap();
     assert!(attempts <= 1 + started.elapsed().as_secs(), "{attempts}");
+    assert_eq!(connections(), first_id + 1);
 }

@@ -113,7 +113,7 @@ impl Replication {
                     AND EXISTS (SELECT FROM pg_stat_activity a WHERE a.pid = r.pid AND a.datid IS NULL)
             FROM current_setting('synchronous_standby_names') names LEFT JOIN pg_stat_replication r ON true"
         );
-        let rows = pool.call(route(Call::new(sql))).await?.rows;
+        let rows = pool.call(route(Call::new(sql).optional())).await?.rows;
 
         // Columns 0 and 1 are the same in every row. A wait that this client has recently terminated no
         // longer appears there, but also counts as a stall.

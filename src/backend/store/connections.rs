@@ -337,11 +337,15 @@ impl<DB: Database> Checkout<'_, DB> {
     }
 
     /// Like [`close`](Self::close), but also removes a borrowed connection from its pool, at a limited rate.
-    pub(super) async fn discard(mut self, connections: &Connections<DB>) {
+    /// Returns whether the connection is gone.
+    pub(super) async fn discard(mut self, connections: &Connections<DB>) -> bool {
+        let mut is_gone = true;
         if let (Self::Shared(borrowed), Connections::Shared(pool)) = (&mut self, connections) {
             borrowed.is_reusable = borrowed.is_reusable && !pool.may_discard();
+            is_gone = !borrowed.is_reusable;
         }
         self.close().await;
+        is_gone
     }
 
     /// Closes a private connection and the idle ones gracefully.

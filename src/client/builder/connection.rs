@@ -41,8 +41,9 @@ impl LockerBuilder {
     /// to 30 s, so that it can fill its cache. Its error messages appear in the client's errors and logs.
     ///
     /// Open connections are not re-authenticated. If the server closes one when its token expires,
-    /// the client reconnects and keeps its locks. It also reconnects if the server starts to deny the
-    /// user, for example after a `DROP ROLE`. This option works on Redis and PostgreSQL.
+    /// the client reconnects and keeps its locks. If the server starts to deny the user, for
+    /// example after a `DROP ROLE`, the client calls `callback` again, at first every second, and
+    /// changes to the new user. This option works on Redis and PostgreSQL.
     ///
     /// # Examples
     ///

@@ -103,3 +103,15 @@ async fn lasting_denial_causes_no_storm_of_connections() {
     let attempts = vault.logins() - before;
     assert!((1..=limit).contains(&attempts), "{attempts}");
 }
+
+#[tokio::test]
+async fn denial_of_the_statistics_is_no_reason_to_log_in_again() {
+    let (server, vault, locker) = Vault::start().await;
+    try_many(&locker).await.unwrap();
+    server.sql("REVOKE SELECT ON pg_stat_replication FROM PUBLIC");
+    let before = vault.logins();
+    for _ in 0..3 {
+        locker.diagnose().await;
+    }
+    assert_eq!(vault.logins(), before);
+}

@@ -1,5 +1,6 @@
 //! A store with the settings of a sqlx pool.
 
+use futures::future::join_all;
 use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 
 use super::*;
@@ -48,14 +49,27 @@ async fn dropped_user_is_replaced_and_keeps_its_locks() {
         ));
         server.url().parse::<MySqlConnectOptions>().unwrap().username(user).password("secret")
     };
-    let pool = MySqlPool::connect_lazy_with(login("first"));
-    let settings = Locker::builder().store(MySqlStore::with_settings_of(&pool));
-    let locker = settings.ttl(LIMIT).renew_every(MS(200)).connect().await.unwrap();
-    let guard = locker.acquire("held").await.unwrap();
+    let stores: [fn(&MySqlPool) -> MySqlStore; 2] =
+        [MySqlStore::with_settings_of, |pool| MySqlStore::from_pool(pool.clone())];
+    for store in stores {
+        let pool = MySqlPool::connect_lazy_with(login("first"));
+        let settings = Locker::builder().store(store(&pool));
+        let locker = settings.ttl(LIMIT).renew_every(MS(200)).connect().await.unwrap();
+        let guard = locker.acquire("held").await.unwrap();
+        let use_all_connections = async || {
+            let names: Vec<_> = (0..8).map(|number| format!("new:{number}")).collect();
+            for acquired in join_all(names.iter().map(|name| locker.acquire(name))).await {
+                acquired.unwrap().release().await.unwrap();
+            }
+        };
+        use_all_connections().await;
 
-    pool.set_connect_options(login("second"));
-    server.sql("DROP USER first");
-    locker.acquire("new").await.unwrap().release().await.unwrap();
-    quorumlock::conformance::internal::renewed(&guard).await;
-    guard.release().await.unwrap();
+        pool.set_connect_options(login("second"));
+        server.sql("DROP USER first");
+        use_all_connections().await;
+        quorumlock::conformance::internal::renewed(&guard).await;
+        guard.release().await.unwrap();
+        locker.shutdown().await;
+        server.sql("DROP USER second");
+    }
 }

@@ -196,7 +196,8 @@ impl Driver {
 
         let is_new_login = self.connection.is_none();
         let mut result = self.execute(&mut batch).await;
-        let is_denied = matches!(result, Err(NodeFailure::Unfit { .. }));
+        let is_denied = matches!(result, Err(NodeFailure::Unfit { .. }))
+            && batch.iter().any(|request| !request.call.is_optional);
         if is_denied && !is_new_login && self.log_in_again().await {
             result = self.execute(&mut batch).await;
         }

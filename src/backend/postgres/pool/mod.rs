@@ -68,6 +68,8 @@ pub(super) struct Call {
     queue: u64,
     can_batch: bool,
     is_reserved: bool,
+    /// Whether the client works without the privileges for this call.
+    is_optional: bool,
     timeout: Duration,
     /// For an acquisition, the headroom that it needs when it leaves the queue.
     headroom: Option<Arc<Headroom>>,
@@ -82,6 +84,7 @@ impl Call {
             queue: queue_index(None),
             can_batch: false,
             is_reserved: false,
+            is_optional: false,
             timeout: REQUEST_TIMEOUT,
             headroom: None,
         }
@@ -105,6 +108,11 @@ impl Call {
     /// Uses the connection for renewals.
     pub(super) fn reserved(self) -> Self {
         Self { is_reserved: true, ..self }
+    }
+
+    /// A denial of this call is no reason to log in again.
+    pub(super) fn optional(self) -> Self {
+        Self { is_optional: true, ..self }
     }
 
     pub(super) fn timeout(self, timeout: Duration) -> Self {

@@ -69,12 +69,6 @@ pub trait Node: sealed::Sealed + Send + Sync + 'static {
     /// Returns the node's name.
     fn name(&self) -> &NodeName;
 
-    /// Whether a new connection may log in as another user.
-    #[doc(hidden)]
-    fn has_changing_login(&self) -> bool {
-        false
-    }
-
     /// Connects, and tries to kill the `stale` connections to the same server process. The
     /// implementation applies its own timeout.
     ///

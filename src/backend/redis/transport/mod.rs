@@ -29,6 +29,7 @@ mod mirror;
 mod inspect;
 mod read_keys;
 mod route;
+mod login;
 mod setup;
 pub(crate) mod request;
 mod connection;
@@ -56,6 +57,7 @@ use self::{
     connector::Connector,
     discovery::Discovery,
     forbidden::Forbidden,
+    login::Login,
     recent::RecentConnection,
     reply::timed_out,
     route::Route,
@@ -84,6 +86,7 @@ const NOT_SERVERLESS: ConfigError = ConfigError::Incompatible {
 pub struct RedisNode {
     name: NodeName,
     connector: Arc<Connector>,
+    login: Option<Arc<Login>>,
     discovery: Option<Arc<Discovery>>,
     forbidden: Arc<Forbidden>,
     mirroring: Arc<Mirroring>,
@@ -169,6 +172,7 @@ impl RedisNode {
         let nodes = shards.iter().zip(discoveries).map(|((name, _), discovery)| Self {
             name: name.clone(),
             connector: Arc::clone(&self.connector),
+            login: Login::of(&self.connector),
             discovery: Some(Arc::new(discovery)),
             forbidden: Arc::default(),
             mirroring: Arc::default(),
@@ -183,9 +187,11 @@ impl RedisNode {
         endpoint: Endpoint,
         options: &ConnectOptions,
     ) -> Result<Self, ConfigError> {
+        let connector = Arc::new(Connector::new(endpoint, options)?);
         Ok(Self {
             name,
-            connector: Arc::new(Connector::new(endpoint, options)?),
+            login: Login::of(&connector),
+            connector,
             discovery: None,
             forbidden: Arc::default(),
             mirroring: Arc::default(),
@@ -269,6 +275,7 @@ impl RedisNode {
             mirroring: commands.mirroring,
             mirror_digest: OnceLock::new(),
             route: Arc::new(route),
+            login: self.login.clone(),
             is_deposed: Arc::default(),
         })
     }
@@ -287,10 +294,6 @@ impl Node for RedisNode {
 
     fn name(&self) -> &NodeName {
         &self.name
-    }
-
-    fn has_changing_login(&self) -> bool {
-        self.connector.has_callback()
     }
 
     async fn connect(&self, stale: &[LinkId]) -> Result<RedisLink, NodeFailure> {

@@ -5,7 +5,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sqlx::{ConnectOptions, Connection, MySqlConnection, MySqlPool, mysql::MySqlConnectOptions};
+use sqlx::{
+    ConnectOptions, Connection, Executor, MySqlConnection, MySqlPool, Row,
+    mysql::MySqlConnectOptions,
+};
 use tokio::time::timeout;
 
 use super::sql;
@@ -26,6 +29,16 @@ impl Route {
             Self::Fixed(options) => Arc::clone(options),
             Self::Pool(pool) => pool.connect_options(),
         }
+    }
+
+    /// Whether the application's pool now logs in as another user than `connection` did.
+    pub(super) async fn has_other_user(&self, connection: &mut MySqlConnection) -> bool {
+        let Self::Pool(pool) = self else { return false };
+        let Ok(row) = connection.fetch_one("SELECT USER()").await else { return false };
+        let account = row.try_get_unchecked::<&str, _>(0).unwrap_or_default();
+        account
+            .rsplit_once('@')
+            .is_some_and(|(user, _)| user != pool.connect_options().get_username())
     }
 
     /// Whether neither the state row nor a new connection leads to this connection's server.

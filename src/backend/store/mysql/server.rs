@@ -16,16 +16,10 @@ use super::{
     sql,
     updates::{self, Update},
 };
-use crate::{
-    backend::{
-        relogin::Relogins,
-        store::{
-            connections::{Checkout, Connections, Urgency},
-            entry::Stored,
-            error::{Result, StoreError},
-        },
-    },
-    runtime::{Clock, Mutex},
+use crate::backend::store::{
+    connections::{Checkout, Connections, Urgency},
+    entry::Stored,
+    error::{Result, StoreError},
 };
 
 /// The part of the store that its batches share.
@@ -35,7 +29,6 @@ pub(super) struct Server {
     pub(super) role: Role,
     pub(super) monitor: Monitor,
     route: Route,
-    relogins: Mutex<Relogins>,
 }
 
 impl Server {
@@ -46,7 +39,6 @@ impl Server {
             role: Role::default(),
             monitor: Monitor::default(),
             route,
-            relogins: Mutex::default(),
         }
     }
 
@@ -80,7 +72,7 @@ impl Server {
     pub(super) fn run<C: Send + Sync, T>(
         &self,
         context: C,
-        statements: impl for<'c> FnOnce(
+        statements: impl for<'c> Fn(
             &'c mut MySqlConnection,
             &'c Role,
             Option<&'c Route>,
@@ -99,13 +91,32 @@ impl Server {
         &self,
         urgency: Urgency,
         context: C,
-        statements: impl for<'c> FnOnce(
+        statements: impl for<'c> Fn(
             &'c mut MySqlConnection,
             &'c Role,
             Option<&'c Route>,
             &'c C,
         ) -> BoxFuture<'c, sqlx::Result<Result<T>>>,
     ) -> Result<T> {
+        loop {
+            if let Some(output) = self.run_once(urgency, &context, &statements).await? {
+                return Ok(output);
+            }
+        }
+    }
+
+    /// Returns `None` if the statements were denied on a connection of a replaced user, which is then closed.
+    async fn run_once<C: Send + Sync, T>(
+        &self,
+        urgency: Urgency,
+        context: &C,
+        statements: &impl for<'c> Fn(
+            &'c mut MySqlConnection,
+            &'c Role,
+            Option<&'c Route>,
+            &'c C,
+        ) -> BoxFuture<'c, sqlx::Result<Result<T>>>,
+    ) -> Result<Option<T>> {
         // Unless this call is marked as succeeded, the next health probe repeats all its checks.
         let call = self.monitor.begin_call();
 
@@ -123,7 +134,7 @@ impl Server {
         //    they can check that a reused connection leads to the same server as a new one would.
         let route = (!checkout.is_new()).then_some(&self.route);
         let result = match self.role.recheck(checkout.connection()).await {
-            Ok(Ok(())) => statements(checkout.connection(), &self.role, route, &context).await,
+            Ok(Ok(())) => statements(checkout.connection(), &self.role, route, context).await,
             Ok(Err(refusal)) => Ok(Err(refusal)),
             Err(error) => Err(error),
         };
@@ -134,18 +145,20 @@ impl Server {
             restore_settings_if_borrowed(&mut checkout).await;
         }
 
-        // 4. Keep or close the connection.
+        // 4. Keep or close the connection. The server keeps the sessions of a dropped user.
+        let is_denied = result.as_ref().is_err_and(error::is_denied);
+        if is_denied && !checkout.is_new() && self.route.has_other_user(checkout.connection()).await
+        {
+            if checkout.discard(&self.connections).await {
+                return Ok(None);
+            }
+            return result.map_err(error::of_statement)?.map(Some);
+        }
         match &result {
             // A quarantine only delays new locks. The server and the connection are healthy.
             Ok(Ok(_) | Err(StoreError::Quarantined(_))) => {
                 call.succeeded();
                 checkout.keep();
-            }
-            // The user may have been dropped, and a new connection gets the current login.
-            Err(error)
-                if error::is_denied(error) && !checkout.is_new() && self.may_log_in_again() =>
-            {
-                checkout.discard(&self.connections).await;
             }
             // The server has rejected a statement, but the connection is still usable.
             Err(error @ Error::Database(_)) if !error::needs_new_connection(error) => {
@@ -153,15 +166,13 @@ impl Server {
             }
             // After any other refusal or server error, a new connection may reach the primary, or
             // get corrected settings.
-            Ok(Err(_)) | Err(Error::Database(_)) => checkout.discard(&self.connections).await,
+            Ok(Err(_)) | Err(Error::Database(_)) => {
+                checkout.discard(&self.connections).await;
+            }
             // The connection may be broken, and dropping it closes it.
             Err(_) => {}
         }
-        result.map_err(error::of_statement)?
-    }
-
-    fn may_log_in_again(&self) -> bool {
-        self.relogins.lock().denied(Clock::System.now())
+        result.map_err(error::of_statement)?.map(Some)
     }
 
     /// Disposes of a connection on which [`set_up`] has failed.

@@ -7,7 +7,7 @@ use crate::{
         protocol::Node,
     },
     runtime::FutureSet,
-    types::{NodeFailure, redis_error::ErrorCode},
+    types::NodeFailure,
 };
 
 impl<N: Node> Worker<N> {
@@ -22,10 +22,6 @@ impl<N: Node> Worker<N> {
     /// Handles a finished admission `step`, such as an inspection or a marker write, and starts the next one.
     /// A timeout or disconnection replaces the connection instead.
     pub(super) fn step_finished(&mut self, step: Step) {
-        if self.should_log_in_again(&step) {
-            return self.lose_link("its user is denied, so the client logs in again");
-        }
-
         let Connection::Open { link, .. } = &self.connection else { return };
         match step {
             Step::Inspected(Err(NodeFailure::Timeout { .. }))
@@ -43,9 +39,6 @@ impl<N: Node> Worker<N> {
                 // This connection works, so reset the backoff and close the one that it replaced.
                 self.failures = 0;
                 self.retired = FutureSet::default();
-                if self.node.has_changing_login() {
-                    self.relogins.get_or_insert_default();
-                }
 
                 let loaded_scripts = self.admission.inspected(info);
                 self.admission.proceed(link, REPLY_TIMEOUT);
@@ -72,15 +65,6 @@ impl<N: Node> Worker<N> {
         }
 
         self.apply_admission();
-    }
-
-    /// The server closes the connections of a deleted user, but not those of one that has lost its permissions.
-    fn should_log_in_again(&mut self, step: &Step) -> bool {
-        let (Step::Inspected(Err(failure)) | Step::Marked(Err(failure))) = step else {
-            return false;
-        };
-        let Some(relogins) = &mut self.relogins else { return false };
-        failure.error_code() == Some(ErrorCode::NoPerm) && relogins.denied(self.admission.now())
     }
 
     /// Updates the pause, the published state and the deferred requests after an admission step.

@@ -1,0 +1,51 @@
+//! Detects that a connection is denied because its user has been replaced.
+//!
+//! The server closes the connections of a deleted user, but not those of one that has lost its
+//! permissions. Permissions belong to the user's name, so a connection is given up only if the
+//! credentials callback returns another name. Until then, it may still be able to renew locks.
+
+use std::sync::Arc;
+
+use fred::{clients::Client, interfaces::ClientLike};
+
+use super::{connector::Connector, route::Route};
+use crate::{
+    backend::{redis::protocol::Inspection, relogin::Relogins},
+    runtime::{Clock, Mutex},
+    types::{ErrorCode, NodeFailure},
+};
+
+/// Shared by all connections to a node that has a credentials callback.
+#[derive(Debug)]
+pub(super) struct Login {
+    connector: Arc<Connector>,
+    relogins: Mutex<Relogins>,
+}
+
+impl Login {
+    pub(super) fn of(connector: &Arc<Connector>) -> Option<Arc<Self>> {
+        let login = Self { connector: Arc::clone(connector), relogins: Mutex::default() };
+        connector.has_callback().then(|| Arc::new(login))
+    }
+
+    /// Whether `inspection` shows a denial, and a new connection would have another user than `client`.
+    pub(super) async fn is_outdated(
+        &self,
+        client: &Client,
+        route: &Route,
+        inspection: &Result<Inspection, NodeFailure>,
+    ) -> bool {
+        let is_denied = match inspection {
+            Ok(info) => !info.forbidden.is_empty(),
+            Err(failure) => failure.error_code() == Some(ErrorCode::NoPerm),
+        };
+        if !is_denied || !self.relogins.lock().denied(Clock::System.now()) {
+            return false;
+        }
+
+        let mut servers = route.addresses().into_iter().chain(self.connector.servers().hosts());
+        let Some(server) = servers.next() else { return false };
+        let Ok(Some(current)) = self.connector.credentials(&server).await else { return false };
+        current.username != client.client_config().username
+    }
+}

@@ -14,7 +14,10 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 
-use super::{headroom::Headroom, loss::Expiring, slot_turns::SlotTurns, status::StatusReceiver};
+use super::{
+    headroom::Headroom, loss::Expiring, outage_log::OutageLog, slot_turns::SlotTurns,
+    status::StatusReceiver,
+};
 use crate::types::{
     AcquireError, ConnectError, DetachError, Diagnosis, ExtendError, FencingToken, Holder,
     LockParams, NodeName, NodeReports, OptionsError, OwnerId, Record, RecordCopying, ReleaseError,
@@ -216,6 +219,8 @@ pub(crate) trait Locks: Send + Sync {
 
     /// The client's limit on the locks that it renews.
     fn headroom(&self) -> &Headroom;
+
+    fn outage_log(&self) -> &OutageLog;
 
     /// How many attempts a recipe may have in flight without affecting other locks.
     fn max_fan_out(&self) -> usize {

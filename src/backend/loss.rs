@@ -245,12 +245,13 @@ impl LossSignal {
         let (listeners, report) = {
             let mut state = self.state();
             let reason = *state.lost.get_or_insert(reason);
+            let report = state.take_report();
             match &state.held {
-                Some(held) if state.has_stepped_down() => held.end(),
+                Some(held) if state.is_planned || state.has_stepped_down() => held.end(),
                 Some(held) => held.lost(reason),
                 None => {}
             }
-            (state.listeners.clone(), state.take_report())
+            (state.listeners.clone(), report)
         };
         if let Some(listeners) = listeners {
             listeners.lose();
@@ -268,8 +269,8 @@ impl LossSignal {
     }
 
     /// Starts counting the lock as held in the metrics, and reports any loss to `log`.
-    pub(crate) fn granted(&self, name: &str, log: &Arc<LossLog>) {
-        let held = Held::new(name);
+    pub(crate) fn granted(&self, name: &str, label: &str, log: &Arc<LossLog>) {
+        let held = Held::new(label);
         let unlogged = Unlogged { log: Arc::clone(log), lock: name.into() };
         let earlier_loss = {
             let mut state = self.state();
@@ -332,7 +333,7 @@ impl LossSignal {
         }
     }
 
-    /// Records work that a loss would cancel.
+    /// Records work that a loss would cancel, so that an expiry is not planned.
     pub(crate) fn add_worker(&self) {
         let mut state = self.state();
         state.workers = state.workers.saturating_add(1);

@@ -2,7 +2,7 @@
 //! `docs/operations.md` describes the metrics.
 
 pub(crate) use recorder::{
-    Held, Waiting, describe, job_ran, job_registered, job_skipped, job_succeeded, node,
+    Held, Labels, Waiting, describe, job_ran, job_registered, job_skipped, job_succeeded, node,
 };
 
 /// Why a lock was lost.
@@ -19,6 +19,7 @@ pub(crate) enum Reason {
 #[cfg(feature = "metrics")]
 mod recorder {
     use std::{
+        collections::BTreeSet,
         sync::atomic::{AtomicU8, Ordering},
         time::Duration,
     };
@@ -29,7 +30,9 @@ mod recorder {
     use tokio::time::Instant;
 
     use super::Reason;
-    use crate::{backend::status::NodeState, types::AcquireError};
+    use crate::{backend::status::NodeState, runtime::Mutex, types::AcquireError};
+
+    const MAX_LABELS: usize = 1_000;
 
     const ACQUIRE_SECONDS: &str = "quorumlock_acquire_seconds";
     const WAITERS: &str = "quorumlock_waiters";
@@ -82,10 +85,30 @@ mod recorder {
         gauge!(JOB_LAST_SUCCESS, "name" => name.to_owned()).set(Duration::from_millis(unix_ms));
     }
 
-    /// Returns the lock name up to the first `:`. Full names would make label cardinality
-    /// unbounded.
-    fn kind(name: &str) -> String {
-        name.split_once(':').map_or("other", |(kind, _)| kind).to_owned()
+    /// The values of the `lock` label that a client has used, until there are too many.
+    #[derive(Debug, Default)]
+    pub(crate) struct Labels(Mutex<BTreeSet<Box<str>>>);
+
+    impl Labels {
+        /// Warns once if the number of values suggests that they contain IDs.
+        pub(crate) fn count(&self, label: &str) {
+            let mut seen = self.0.lock();
+            if seen.len() > MAX_LABELS || seen.contains(label) {
+                return;
+            }
+            seen.insert(label.into());
+            let is_too_many = seen.len() > MAX_LABELS;
+            drop(seen);
+
+            if is_too_many {
+                tracing::warn!(
+                    label,
+                    "the `lock` label of the metrics has over {MAX_LABELS} values, and each adds \
+                     series that are never removed; begin each name with a fixed prefix and a colon, as \
+                     in \"orders:tenant-17\", and rename a lock only while no client uses its old name"
+                );
+            }
+        }
     }
 
     /// Records a node's change of state.
@@ -115,8 +138,8 @@ mod recorder {
     }
 
     impl Waiting {
-        pub(crate) fn new(name: &str) -> Self {
-            let kind = kind(name);
+        pub(crate) fn new(label: &str) -> Self {
+            let kind = label.to_owned();
             gauge!(WAITERS, "lock" => kind.clone()).increment(1.0);
             Self { kind, since: Instant::now(), outcome: "cancelled" }
         }
@@ -162,8 +185,8 @@ mod recorder {
     const IS_LOST: u8 = 2;
 
     impl Held {
-        pub(crate) fn new(name: &str) -> Self {
-            let kind = kind(name);
+        pub(crate) fn new(label: &str) -> Self {
+            let kind = label.to_owned();
             gauge!(HELD, "lock" => kind.clone()).increment(1.0);
             // Starts the counters at zero, so that `increase` detects the first loss.
             for reason in [Reason::Expired, Reason::Gone, Reason::ShutDown] {
@@ -210,6 +233,13 @@ mod recorder {
     pub(crate) fn job_ran(_: &str, _: &str, _: std::time::Duration) {}
     pub(crate) fn job_succeeded(_: &str, _: u64) {}
     pub(crate) fn node<T>(_: &str, _: &T, _: &T) {}
+
+    #[derive(Debug, Default)]
+    pub(crate) struct Labels;
+
+    impl Labels {
+        pub(crate) fn count(&self, _: &str) {}
+    }
 
     pub(crate) struct Waiting;
 

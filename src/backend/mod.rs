@@ -13,6 +13,7 @@ pub(crate) mod slot_turns;
 mod abandoned;
 mod relogin;
 pub(crate) mod headroom;
+pub(crate) mod outage_log;
 pub(crate) mod interface;
 mod batches;
 #[cfg(feature = "cli")]

@@ -395,7 +395,6 @@ mod tests {
         let obstacle = |state: NodeState| state.grant_failure()?.obstacle();
         for until in [None, Some(Instant::now())] {
             let quarantined = |why: &str| NodeState::Quarantined { until, why: why.to_owned() };
-            assert_eq!(obstacle(quarantined(NodeFailure::DATA_LOSS)), Some(Obstacle::DataLoss));
             assert_eq!(obstacle(quarantined("it is new")), Some(Obstacle::Quarantine));
         }
         assert_eq!(obstacle(NodeState::CatchingUp), Some(Obstacle::Slowness));

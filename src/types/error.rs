@@ -43,11 +43,7 @@ impl FailedAttempt {
 
     /// What the caller can do about the missing quorum, as a suffix for the error message.
     fn advice(&self) -> &'static str {
-        if self.has_obstacle(Obstacle::DataLoss) {
-            "; call wait_until_ready() to wait until the quarantine ends; only in tests, \
-             new_fleet() skips it if every server is empty, so flush the servers or run them without \
-             persistence"
-        } else if self.has_obstacle(Obstacle::Quarantine) {
+        if self.has_obstacle(Obstacle::Quarantine) {
             "; call wait_until_ready() to wait until the quarantine ends"
         } else if self.has_obstacle(Obstacle::Slowness) && !self.nodes.context.ignores_node_timeout
         {

@@ -12,6 +12,7 @@
 mod process;
 mod run;
 mod admin;
+mod advice;
 #[cfg(target_os = "linux")]
 mod output;
 mod settings;

@@ -1,13 +1,14 @@
-//! The events of every backend explain a wait and a loss, and reveal no ticket.
+//! The events of every backend explain a wait, a loss and an outage, and reveal no ticket.
 
 use std::sync::LazyLock;
 
 use quorumlock::{
     LockOptions, OwnerId,
-    conformance::internal::{Context, HOUR, SECOND, assert_waits, eventually},
+    conformance::internal::{HOUR, SECOND, assert_waits, eventually},
 };
+use tokio::time::sleep;
 
-use crate::logs::Logs;
+use crate::{faulty::Faulty, logs::Logs, stores::Action};
 
 static LOGS: LazyLock<Logs> = LazyLock::new(|| {
     let logs = Logs::default();
@@ -15,7 +16,7 @@ static LOGS: LazyLock<Logs> = LazyLock::new(|| {
     logs
 });
 
-pub(crate) async fn check(cx: &Context) {
+pub(crate) async fn check(cx: &Faulty) {
     LazyLock::force(&LOGS);
     // Other tests may share this process and its log.
     let name = format!("logged-{}", OwnerId::random());
@@ -37,6 +38,36 @@ pub(crate) async fn check(cx: &Context) {
     let text = ticket.to_string();
     let secret = text.split('.').nth(2).unwrap();
     assert_eq!(LOGS.messages().into_iter().find(|event| event.contains(secret)), None);
+
+    only_a_lasting_outage_is_reported(cx).await;
+}
+
+async fn only_a_lasting_outage_is_reported(cx: &Faulty) {
+    let warnings = Logs::default();
+    let _logging = warnings.capture_warnings();
+    let locker = cx.client().await.with_options(LockOptions::new().wait_timeout(HOUR));
+
+    cx.apply_to_all(Action::Freeze);
+    let thaw = async {
+        sleep(2 * SECOND).await;
+        cx.apply_to_all(Action::Thaw);
+    };
+    let (acquired, ()) = tokio::join!(locker.acquire("brief"), thaw);
+    acquired.unwrap().release().await.unwrap();
+    assert_eq!(warnings.take(), [""; 0]);
+
+    cx.apply_to_all(Action::Kill);
+    let waiters = async { tokio::join!(locker.acquire("first"), locker.acquire("second")) };
+    let reports = || warnings.messages().concat().matches("too few nodes are voting").count();
+    let reported = async {
+        eventually("a warning", async || reports() > 0).await;
+        sleep(2 * SECOND).await;
+    };
+    tokio::select! {
+        results = waiters => panic!("{results:?}"),
+        () = reported => {}
+    }
+    assert_eq!(reports(), 1, "{:?}", warnings.messages());
 }
 
 async fn logged(level: &str, lock: &str, text: &str) {

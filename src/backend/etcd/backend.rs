@@ -20,6 +20,7 @@ use crate::{
             READ_ONLY, RecordKind, States, Unanswered,
         },
         leased::health::unavailable,
+        outage_log::OutageLog,
         slot_turns::SlotTurns,
         status::StatusReceiver,
     },
@@ -153,6 +154,10 @@ impl Locks for EtcdBackend {
 
     fn headroom(&self) -> &Headroom {
         &self.0.renewals.headroom
+    }
+
+    fn outage_log(&self) -> &OutageLog {
+        &self.0.members.outage_log
     }
 
     fn poll_locks<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>> {

@@ -25,7 +25,7 @@ use super::{
     timing::{HEDGE_DELAY, RETRY_TIMEOUT},
 };
 use crate::{
-    backend::capacity,
+    backend::{capacity, outage_log::OutageLog},
     runtime::{Spawner, due_after, watch},
     types::{Answer, NodeFailure, NodeName, NodeOutcome, NodeReport, NodeReports},
 };
@@ -82,6 +82,7 @@ pub(super) struct Members {
     /// The index of the member that replied last, which is tried first.
     pub(super) preferred: AtomicUsize,
     pub(super) backoff: Backoff,
+    pub(super) outage_log: OutageLog,
     /// Whether the latest write was denied, so that the monitors must check the permission to write.
     pub(super) was_denied: AtomicBool,
     pub(super) dispatcher: Dispatcher,
@@ -131,6 +132,7 @@ impl Members {
     ) -> Self {
         Self {
             backoff: Backoff::new(all.len()),
+            outage_log: OutageLog::default(),
             all,
             cluster_ids,
             preferred: AtomicUsize::new(0),

@@ -223,10 +223,8 @@ impl Session {
                 return attempted;
             }
 
-            let since = failing_since.get_or_insert_with(|| {
-                tracing::warn!(name, %error, "etcd refused the lock; retrying");
-                Instant::now()
-            });
+            self.members.outage_log.attempt_failed(error);
+            let since = failing_since.get_or_insert_with(Instant::now);
             let backoff = self.members.backoff.turn(since);
             let is_time_up = timeout_at(due_after(left), backoff).await.is_err();
             if is_time_up {

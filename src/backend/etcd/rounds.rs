@@ -122,9 +122,8 @@ impl Members {
             }
 
             // 4. Every member has failed. Wait for the next round, or for a late reply.
-            let is_first_round = copy_number < self.all.len();
-            if is_first_round && Instant::now() < end && !failed_member.is_closed() {
-                tracing::warn!("no etcd member replied: {failed}");
+            if !failed_member.is_closed() {
+                self.outage_log.request_failed(&failed);
             }
             let since = failing_since.get_or_insert(sent);
             let pause = self.pause(class, next_round, end, since);

@@ -163,6 +163,7 @@ impl Session {
 
                     // The store has replied, so the series of failures is over.
                     failure_streak = Streak::default();
+                    self.outage_log.attempt_failed(&error);
                     pacing.wait(self, name, &claim, refusal, time_left).await;
                     continue;
                 }
@@ -181,6 +182,7 @@ impl Session {
             if time_left.is_zero() || !store_error.is_retryable() {
                 return Err(store_error);
             }
+            self.outage_log.attempt_failed(&store_error);
 
             if takes_lock_unconfirmed(&claim).await {
                 tracing::debug!(%node, lock = name, "releasing a lock that was never confirmed");

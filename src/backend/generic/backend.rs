@@ -17,6 +17,7 @@ use crate::{
             PolledLock, READ_ONLY, RecordKind, States, Unanswered,
         },
         leased::health::wait_for_member,
+        outage_log::OutageLog,
         status::StatusReceiver,
     },
     runtime::Environment,
@@ -106,6 +107,10 @@ impl Locks for GenericBackend {
 
     fn headroom(&self) -> &Headroom {
         &self.0.renewals.headroom
+    }
+
+    fn outage_log(&self) -> &OutageLog {
+        &self.0.outage_log
     }
 
     fn poll_locks<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>> {

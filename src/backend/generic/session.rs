@@ -32,6 +32,7 @@ use crate::{
             renewal::Renewals,
         },
         local_queue::LocalQueues,
+        outage_log::OutageLog,
         status::{NodeState, StatusReceiver},
         status_sender::StatusSender,
         store::{Probe, Profile, key::Keys},
@@ -75,6 +76,7 @@ pub(super) struct Session {
     pub(super) is_backlogged: Arc<AtomicBool>,
     /// Whether the latest write that tried to take a lock created its key.
     pub(super) was_new_name: Arc<AtomicBool>,
+    pub(super) outage_log: OutageLog,
     pub(super) local_queues: LocalQueues,
     /// The same limit for calls that only retry outages. They must not queue behind waiters.
     pub(super) local_tries: LocalQueues,
@@ -158,6 +160,7 @@ impl Session {
             claims,
             is_backlogged,
             was_new_name: Arc::default(),
+            outage_log: OutageLog::default(),
             local_queues: LocalQueues::new(local_waiters),
             local_tries: LocalQueues::new(local_waiters),
             polling: TaskTracker::new(),

@@ -173,6 +173,7 @@ impl Session {
                 // If the request timed out, `give_up` looks for the cause, such as a stalled commit.
                 return Err(self.give_up(&claim, error, has_timed_out).await);
             }
+            self.outage_log.attempt_failed(&error);
 
             // 4. Start over if grants keep being wasted, because they block other clients. Dropping
             //    the old claim releases its lease, and the new one queues last. A release writes to

@@ -13,6 +13,7 @@ use crate::{
             RecordKind, States, Unanswered,
         },
         leased::health::wait_for_member,
+        outage_log::OutageLog,
         status::StatusReceiver,
     },
     runtime::Environment,
@@ -110,6 +111,10 @@ impl Locks for PostgresBackend {
 
     fn headroom(&self) -> &Headroom {
         &self.0.renewals.headroom
+    }
+
+    fn outage_log(&self) -> &OutageLog {
+        &self.0.outage_log
     }
 
     fn before_retry(&self) -> BoxFuture<'_, ()> {

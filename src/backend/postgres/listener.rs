@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     claims::Claims,
@@ -17,7 +17,8 @@ use super::{
     pool::{PING_INTERVAL, REQUEST_TIMEOUT},
 };
 use crate::{
-    runtime::{Backoff, RandomSource},
+    backend::outage_log::WARN_AFTER,
+    runtime::{Backoff, RandomSource, due_after},
     types::{NodeFailure, OwnerId},
 };
 
@@ -41,13 +42,17 @@ impl Listener {
 
     pub(super) async fn run(self: Arc<Self>, claims: Arc<Claims>) {
         let mut failures = 0_u32;
+        // When the current outage is worth a warning, unless it has had one.
+        let mut warn_at = None;
         loop {
             let Err(error) = self.listen(&claims).await;
 
-            // Warns once per outage.
             let was_connected = self.is_connected.swap(false, Ordering::Relaxed);
             if was_connected || failures == 0 {
                 failures = 0;
+                warn_at = Some(due_after(WARN_AFTER));
+            }
+            if warn_at.take_if(|at| Instant::now() >= *at).is_some() {
                 tracing::warn!(node = %self.connector.name(), %error, "LISTEN failed; waiters will fall back to polling");
             }
             failures = failures.saturating_add(1);

@@ -28,6 +28,7 @@ use crate::{
             renewal::Renewals,
         },
         local_queue::LocalQueues,
+        outage_log::OutageLog,
         status::StatusReceiver,
         status_sender::StatusSender,
     },
@@ -43,6 +44,7 @@ pub(super) struct Session {
     pub(super) claims: Arc<Claims>,
     pub(super) renewals: Renewals<Lease>,
     pub(super) listener: Option<Arc<Listener>>,
+    pub(super) outage_log: OutageLog,
     pub(super) local_queues: LocalQueues,
     /// Counts the acquisitions that poll the server.
     pub(super) polling: TaskTracker,
@@ -116,6 +118,7 @@ impl Session {
             claims,
             renewals,
             listener,
+            outage_log: OutageLog::default(),
             local_queues: LocalQueues::of_waiters(),
             polling: TaskTracker::new(),
             node,

@@ -21,6 +21,11 @@ pub(crate) fn parse_positive(text: &str) -> Result<Duration, String> {
     if duration.is_zero() { Err("must be greater than zero".into()) } else { Ok(duration) }
 }
 
+/// Whether `text` has the unit `M`, which means minutes here, but months to systemd.
+pub(crate) fn has_capital_m(text: &str) -> bool {
+    text.split(|c: char| !c.is_ascii_alphabetic()).any(|unit| unit == "M")
+}
+
 /// Divides a duration, returning zero if `parts` is zero.
 pub(crate) fn part(duration: Duration, parts: u32) -> Duration {
     duration.checked_div(parts).unwrap_or_default()

@@ -58,7 +58,7 @@ fn print_failure(failure: &Failure) -> End {
 
 /// Prints a usage error, or the help or version, which clap also returns as errors.
 fn print_usage(error: clap::Error) -> End {
-    let error = escape_arguments(error);
+    let error = without_escape_tip(escape_arguments(error));
     let printed = error.print();
     if error.use_stderr() {
         return End::Usage;
@@ -78,6 +78,17 @@ fn escape_arguments(mut error: clap::Error) -> clap::Error {
             error.insert(kind, ContextValue::String(shown));
             // Tips repeat the argument.
             error.remove(ContextKind::Suggested);
+        }
+    }
+    error
+}
+
+/// Removes clap's tip to put `--` before an unknown option, which would make it the lock's name.
+fn without_escape_tip(mut error: clap::Error) -> clap::Error {
+    if let Some(ContextValue::StyledStrs(mut tips)) = error.remove(ContextKind::Suggested) {
+        tips.retain(|tip| !tip.to_string().contains("as a value"));
+        if !tips.is_empty() {
+            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
         }
     }
     error

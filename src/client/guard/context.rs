@@ -6,7 +6,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::held_locks::HeldLocks;
 use crate::{
-    backend::loss_log::LossLog,
+    backend::{loss_log::LossLog, metrics::Labels},
     types::{Defaults, LockOptions, LockParams, OptionsError},
 };
 
@@ -17,6 +17,9 @@ pub(crate) struct GuardContext {
     default_params: Option<LockParams>,
     pub(in crate::client) held: Arc<HeldLocks>,
     pub(super) losses: Arc<LossLog>,
+    pub(in crate::client) labels: Arc<Labels>,
+    /// The metrics' label for locks without a colon, if it is not `other`.
+    pub(in crate::client) default_label: Option<Arc<str>>,
     /// The description and name of what the caller requested, if its locks have other names.
     pub(in crate::client) subject: Option<(&'static str, String)>,
     /// Set in the context of a single guard, if its lock exceeds the limit on held locks.
@@ -30,6 +33,8 @@ impl GuardContext {
             default_params: defaults.params(LockOptions::new()).ok(),
             held: Arc::default(),
             losses: Arc::new(losses),
+            labels: Arc::default(),
+            default_label: None,
             subject: None,
             _reserve: None,
         }
@@ -46,6 +51,8 @@ impl GuardContext {
             default_params: defaults.params(LockOptions::new()).ok(),
             held: Arc::clone(&self.held),
             losses: Arc::clone(&self.losses),
+            labels: Arc::clone(&self.labels),
+            default_label: self.default_label.clone(),
             subject,
             _reserve: None,
         }
@@ -64,6 +71,14 @@ impl GuardContext {
         match self.default_params {
             Some(validated) if *options == LockOptions::new() => Ok(validated),
             _ => self.defaults.params(*options),
+        }
+    }
+
+    /// Returns the metrics' `lock` label. Full names would make its cardinality unbounded.
+    pub(in crate::client) fn label<'a>(&'a self, lock: &'a str) -> &'a str {
+        match lock.split_once(':') {
+            Some((prefix, _)) => prefix,
+            None => self.default_label.as_deref().unwrap_or("other"),
         }
     }
 

@@ -88,7 +88,7 @@ impl Guard for LockGuard {
     const IS_FENCED: bool = false;
 
     fn new(Grant { lease, .. }: Grant, context: Arc<GuardContext>) -> Self {
-        lease.loss().granted(lease.name(), &context.losses);
+        lease.loss().granted(lease.name(), context.label(lease.name()), &context.losses);
         let span = spans::hold(lease.name());
         context.held.insert(&lease);
 
@@ -301,6 +301,7 @@ impl LockGuard {
     /// the keys.
     pub async fn extend(&mut self, ttl: Duration) -> Result<(), ExtendError> {
         let params = self.context.defaults.params(LockOptions::new().without_renewal().ttl(ttl))?;
+        self.loss().add_worker();
         let mut result = if self.loss().reason().is_some() {
             Err(ExtendError::Lost { nodes: None })
         } else if is_in_runtime() {

@@ -97,6 +97,7 @@ pub(super) fn release(lock: &str, hold: Option<&Span>) -> Span {
 pub(super) fn end_hold(span: &Span, token: Option<FencingToken>, loss: &LossSignal) {
     let (outcome, status) = match loss.reason() {
         None => ("released", "OK"),
+        Some(Reason::ShutDown) if loss.is_interrupted() => ("shutdown", "ERROR"),
         Some(Reason::ShutDown) => ("shutdown", "OK"),
         Some(Reason::Expired) if loss.is_planned() => ("expired", "OK"),
         Some(Reason::Expired | Reason::Gone) => ("lost", "ERROR"),

@@ -65,6 +65,14 @@ impl Locker {
         self.with_context(defaults, self.context.subject.clone())
     }
 
+    /// Returns a handle for an election, a schedule or a set of partitions. A program has few of
+    /// those, so the metrics can show their names.
+    pub(in crate::client) fn labelled(&self, name: &str) -> Self {
+        let mut context = self.context.with(self.context.defaults, self.context.subject.clone());
+        context.default_label = Some(name.into());
+        Self { context: Arc::new(context), ..self.clone() }
+    }
+
     fn with_context(&self, defaults: Defaults, subject: Option<(&'static str, String)>) -> Self {
         Self { context: Arc::new(self.context.with(defaults, subject)), ..self.clone() }
     }
@@ -256,12 +264,15 @@ impl Locker {
     ) -> Result<Grant, AcquireError> {
         check_runtime()?;
 
-        let waiting = Waiting::new(name);
+        let label = self.context.label(name);
+        self.context.labels.count(label);
+        let waiting = Waiting::new(label);
         let span = AcquireSpan::new(name);
         let acquire = self.startup.before(&*self.backend, acquire);
         let grant = self.background.until_closing(acquire).instrument(span.span.clone()).await;
         let grant = grant.unwrap_or(Err(AcquireError::ShutDown));
         waiting.ended(&grant);
+        self.note_outage(name, grant.as_ref().err(), if_held);
         span.end(grant.as_ref().map(|grant| is_fenced.then_some(grant.token)), if_held);
 
         grant.map_err(|mut error: AcquireError| {
@@ -270,6 +281,16 @@ impl Locker {
             }
             self.explain(error, name)
         })
+    }
+
+    fn note_outage(&self, name: &str, error: Option<&AcquireError>, if_held: IfHeld) {
+        let backend = self.backend_for(name);
+        let log = backend.outage_log();
+        match (error, if_held) {
+            (None, _) => log.end(),
+            (Some(error), IfHeld::Wait) => log.gave_up(error),
+            (Some(error), IfHeld::Skip) => log.attempt_failed(error),
+        }
     }
 
     pub(in crate::client) fn default_params(&self) -> Result<LockParams, OptionsError> {

@@ -94,7 +94,7 @@ fn thousand_locks_take_few_connections_and_show_progress() {
 
         let log = || fs::read_to_string(held.folder.path().join("log")).unwrap();
         eventually("all locks", LIMIT, || {
-            log().contains("jobs pause") || log().lines().count() == 1_000
+            log().contains("waiting for the expiry") || log().lines().count() == 1_000
         });
         assert!(log().contains(progress), "{}", log());
         let connections = fleet[0].total_connections() - before;
@@ -144,4 +144,34 @@ fn advice_on_a_long_ttl_works_in_the_cli() {
     let output = run(&Fleet::start(1), &["run", "--ttl", "5m", "job", "true"]);
     let advice = text(&output.stderr);
     assert!(advice.contains("config file") && !advice.contains("detach"), "{advice}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn dead_node_is_reported_once_and_only_jobs_get_advice_on_pausing() {
+    let fleet = Fleet::start(3);
+    assert!(run(&fleet, &["run", "setup", "true"]).status.success());
+    let cron = ["cron", "--ttl=2s", "b:job", "* * * * * *", "sleep", "600"];
+    let quorumlock = quorumlock(&fleet, &cron).spawn().unwrap();
+    let _cron = Held { quorumlock, folder: tempfile::tempdir().unwrap(), pids: Vec::new() };
+    eventually("the job", LIMIT, || {
+        json(&fleet, &["jobs", "status", "--json"]).0.to_string().contains("running")
+    });
+    fleet[2].kill();
+
+    for (action, prefix, is_job) in
+        [("free", "a:", false), ("revoke", "a:", false), ("revoke", "b:", true)]
+    {
+        for server in [&fleet[0], &fleet[1]] {
+            for number in 0..5 {
+                let key = format!("quorumlock:lock:{prefix}{number}");
+                server.ok(&["SET", &key, &value_of("pod"), "EX", "5"]);
+            }
+        }
+        let output = run(&fleet, &[action, "-y", "--prefix", prefix]);
+        assert!(output.status.success(), "{output:?}");
+        let messages = text(&output.stderr);
+        assert_eq!(messages.matches(&fleet[2].addr()).count(), 1, "{messages}");
+        assert_eq!(messages.contains("jobs pause"), is_job, "{messages}");
+    }
 }

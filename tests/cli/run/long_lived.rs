@@ -1,6 +1,11 @@
 //! `lead` and `cron` during outages, password rotations and deployments.
 
-use std::{os::unix::fs::PermissionsExt, time::SystemTime};
+use std::{
+    io::{BufRead, BufReader},
+    os::unix::fs::PermissionsExt,
+    process::Stdio,
+    time::SystemTime,
+};
 
 use crate::*;
 
@@ -105,7 +110,7 @@ fn command_that_cannot_start_is_refused_without_a_server() {
         ("echo ran", 127, "remove the quotes"),
         ("plain", 126, "not executable"),
         ("./", 126, "directory"),
-        ("./crlf", 127, r"interpreter /bin/sh\r"),
+        ("./crlf", 127, "CRLF"),
         ("indirect", 127, "interpreter no-such-shell"),
     ] {
         for args in [LEAD, CRON] {
@@ -189,4 +194,33 @@ fn first_run_is_caught_up_when_the_server_is_late() {
     fleet[0].restart();
     held.wait_for_starts(1);
     assert_eq!(u64::from(read_pids(held.folder.path())[0]), due);
+}
+
+#[test]
+fn standby_logs_its_wait_and_its_election() {
+    let fleet = Fleet::start(1);
+    let leader = start(&fleet, LEAD, "", WORKER);
+    leader.wait_for_starts(1);
+    let standby = start(&fleet, LEAD, "", WORKER);
+    standby.wait_for_log("waiting for job (held by");
+    fs::write(leader.folder.path().join("done"), "").unwrap();
+    standby.wait_for_starts(1);
+    assert!(standby.log().ends_with("elected as the leader of job\n"), "{}", standby.log());
+    assert_eq!(standby.log().lines().count(), 2, "{}", standby.log());
+}
+
+#[test]
+fn cron_logs_its_time_zone_and_next_run() {
+    let fleet = Fleet::start(1);
+    for (zone, expected, has_hint) in
+        [("UTC", "T03:00:00+00:00", true), ("Asia/Tokyo", "T03:00:00+09:00", false)]
+    {
+        let mut cron = quorumlock(&fleet, &["cron", "--tz", zone, "job", "0 3 * * *", "true"]);
+        let mut cron = cron.env("TZ", "Asia/Tokyo").stderr(Stdio::piped()).spawn().unwrap();
+        let line = BufReader::new(cron.stderr.take().unwrap()).lines().next().unwrap().unwrap();
+        cron.kill().unwrap();
+        cron.wait().unwrap();
+        assert!(line.contains(zone) && line.contains(expected), "{line}");
+        assert_eq!(line.contains("TZ is ignored"), has_hint, "{line}");
+    }
 }

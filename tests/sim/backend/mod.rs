@@ -6,3 +6,4 @@ mod driver;
 mod quorum;
 mod records;
 mod fleet;
+mod outage_log;

@@ -7,8 +7,10 @@ use crate::{
         protocol::{Marker, marker::Cause},
         safety::admission::InspectedNode,
     },
-    types::{DEFAULT_TTL, NodeFailure, millis},
+    types::{DEFAULT_TTL, millis},
 };
+
+const DATA_LOSS: &str = "it may have lost locks in a restart, flush or failover";
 
 /// From this TTL on, `fleet admit` saves enough time to be recommended.
 const LONG_TTL: Duration = Duration::from_secs(30);
@@ -39,10 +41,10 @@ pub(crate) enum QuarantineReason {
 impl fmt::Display for QuarantineReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::PossibleDataLoss => NodeFailure::DATA_LOSS,
+            Self::PossibleDataLoss => DATA_LOSS,
             Self::FirstUseOrDataLoss => {
                 let first_use = "the first use of a second database, or of a fleet with a missing node";
-                return write!(f, "it is empty, as at {first_use}; or {}", NodeFailure::DATA_LOSS);
+                return write!(f, "it is empty, as at {first_use}; or {DATA_LOSS}");
             }
             Self::LongTtl { ttl_ms } => {
                 return write!(

@@ -25,7 +25,7 @@ pub(crate) fn check_members<'a>(
     match names.clone().count() {
         0 => return Err(ConnectError::NoNodes),
         1 if !single_node => return Err(ConnectError::OneNode),
-        2 => tracing::warn!("two nodes cannot tolerate a failure; use three or five"),
+        2 => tracing::warn!("{}", super::advice::TWO_NODES),
         _ => {}
     }
 

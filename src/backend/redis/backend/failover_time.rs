@@ -6,6 +6,8 @@ use std::time::Duration;
 const PROMOTION: Duration = Duration::from_secs(2);
 /// The CLI keeps its command running through an outage of a third of the TTL. The library tolerates more.
 const TTL_PER_OUTAGE: u32 = 3;
+const LIBRARY_TTL_PER_OUTAGE: u32 = 2;
+const ADVISED_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Sentinels ping the master once per second, so they cannot detect a failure reliably in less.
 const MIN_DOWN_AFTER: Duration = Duration::from_secs(1);
 /// A longer TTL would replace the loss of locks with a long quarantine after every failover.
@@ -44,18 +46,37 @@ pub(super) fn warning(down_after: Duration, ttl: Duration) -> Option<String> {
 
 /// Returns a diagnostic warning if a Cluster with this `cluster-node-timeout` fails over too late for `ttl`.
 pub(super) fn cluster_warning(node_timeout: Duration, ttl: Duration) -> Option<String> {
-    // A node can go half the timeout without a ping. The library tolerates an outage of half the TTL.
-    let outage = node_timeout.saturating_add(node_timeout.div_f64(2.0)).saturating_add(PROMOTION);
-    let needed_ttl = outage.saturating_mul(2);
+    let needed_ttl = cluster_outage(node_timeout).saturating_mul(LIBRARY_TTL_PER_OUTAGE);
     if ttl >= needed_ttl {
         return None;
     }
+
+    let mut remedies = Vec::new();
+    if node_timeout > ADVISED_NODE_TIMEOUT {
+        let advised = ADVISED_NODE_TIMEOUT.as_millis();
+        remedies.push(format!("run `CONFIG SET cluster-node-timeout {advised}` on every node"));
+    }
+    let outage = cluster_outage(node_timeout.min(ADVISED_NODE_TIMEOUT));
+    let ttl_seconds = |factor: u32| outage.saturating_mul(factor).as_secs_f64().ceil();
+    if ttl < outage.saturating_mul(LIBRARY_TTL_PER_OUTAGE) {
+        let seconds = ttl_seconds(LIBRARY_TTL_PER_OUTAGE);
+        remedies.push(format!("use a TTL and max_ttl of at least {seconds} s"));
+    }
+
+    let seconds = ttl_seconds(TTL_PER_OUTAGE);
     Some(format!(
-        "cluster-node-timeout is {}, so a crash of a master can end locks whose TTL is below {} s: \
-         set it to 2000 on every node, and use a TTL of at least 10 s",
+        "cluster-node-timeout is {}, so a crash of a master can end locks whose TTL is below {} s. \
+         Commands of the CLI need `--ttl {seconds}s` and a matching max_ttl in every program, in \
+         addition to this fix: {}",
         node_timeout.as_millis(),
-        needed_ttl.as_secs_f64().ceil()
+        needed_ttl.as_secs_f64().ceil(),
+        remedies.join(", and ")
     ))
+}
+
+/// How long a failover takes. A node can go half the timeout without a ping.
+fn cluster_outage(node_timeout: Duration) -> Duration {
+    node_timeout.saturating_add(node_timeout.div_f64(2.0)).saturating_add(PROMOTION)
 }
 
 #[cfg(test)]
@@ -70,7 +91,8 @@ mod tests {
         assert_eq!(warning(seconds(1), seconds(10)), None);
         assert_eq!(warning(seconds(5), seconds(21)), None);
 
-        assert!(cluster_warning(seconds(15), seconds(10)).unwrap().contains("set it to 2000"));
+        let text = cluster_warning(seconds(15), seconds(10)).unwrap();
+        assert!(text.contains("timeout 2000`") && text.contains("--ttl 15s"), "{text}");
         assert_eq!(cluster_warning(seconds(2), seconds(10)), None);
     }
 
@@ -79,5 +101,9 @@ mod tests {
         let seconds = Duration::from_secs;
         assert!(!warning(seconds(30), seconds(10)).unwrap().contains("--ttl"));
         assert!(!warning(seconds(1), seconds(3)).unwrap().contains("SENTINEL SET"));
+        assert!(!cluster_warning(seconds(15), seconds(10)).unwrap().contains("at least 10 s"));
+
+        let text = cluster_warning(seconds(2), seconds(5)).unwrap();
+        assert!(text.contains("at least 10 s") && !text.contains("CONFIG SET"), "{text}");
     }
 }

@@ -1,7 +1,8 @@
 //! Assembles the node drivers and the renewal task into a [`Backend`](crate::backend::interface::Backend).
 
-pub(crate) mod connect;
 mod failover_time;
+mod advice;
+pub(crate) mod connect;
 mod holder;
 mod occupancy;
 mod poll;
@@ -26,7 +27,7 @@ use self::{
     occupancy::MAX_KEYS,
 };
 use super::{
-    admission::{long_ttl, registry::NodeRegistry, shared_layout::SharedLayout},
+    admission::{registry::NodeRegistry, shared_layout::SharedLayout},
     driver::{Common, NodeDriver},
     protocol::{Node, admin::Admin, raw_keys::is_own_value},
     quorum::{Quorum, acquire::acquire, attempt::Granted, lease::Lease, renewal::Watchdog},
@@ -44,6 +45,7 @@ use crate::{
             Administration, Grant, INSPECT_ONLY, JobRecords, Locks, Occupancy, Pending, PolledLock,
             READ_ONLY, RecordKind, States, Unanswered,
         },
+        outage_log::OutageLog,
         slot_turns::SlotTurns,
         status::{NodeEvents, StatusReceiver},
     },
@@ -57,8 +59,6 @@ use crate::{
 
 /// The TTL that a waiter for a semaphore's slot requests.
 const HAND_OFF_TTL: Duration = Duration::from_secs(2);
-const NOT_PERSISTENT: &str = "restarts without its locks and job records, so a crash can repeat jobs, and can allow two holders on localhost or with a TTL above 10 s: CONFIG SET appendonly yes, or set existing_fleet in all programs";
-const MAKE_PERMANENT: &str = "; a restart reverts that command unless you also change the server's config file (redis.conf) or your provider's settings";
 
 /// The state that the backends of one client share. A sharded client has one backend for each shard.
 #[derive(Clone)]
@@ -85,8 +85,7 @@ pub(crate) struct RedisBackend {
     last_params: Mutex<Arc<LockParams>>,
     node_timeout: Duration,
     default_ttl: Duration,
-    /// Whether an empty server would be mistaken for a new fleet.
-    needs_persistence: bool,
+    is_existing_fleet: bool,
 }
 
 impl RedisBackend {
@@ -101,9 +100,7 @@ impl RedisBackend {
     ) -> Arc<Self> {
         let Environment { spawner, clock, random, .. } = environment;
         let LockParams { ttl, node_timeout, drift, .. } = defaults;
-        // A single node that restarts empty would be mistaken for a new fleet, unless the fleet is declared
-        // to exist already. This flag only affects the diagnosis.
-        let needs_persistence = nodes.len() == 1 && !fleet.is_existing;
+        let is_existing_fleet = fleet.is_existing;
 
         // Shared state: the drivers record which lock was released to waiters of the older protocol v1, so
         // that this client's acquisitions let those waiters go first.
@@ -153,7 +150,7 @@ impl RedisBackend {
             last_params: Mutex::new(Arc::new(defaults)),
             node_timeout,
             default_ttl: ttl,
-            needs_persistence,
+            is_existing_fleet,
         });
 
         // Restoring records requires another node to copy from, and a client that may write.
@@ -383,6 +380,10 @@ impl Locks for RedisBackend {
         &self.quorum.headroom
     }
 
+    fn outage_log(&self) -> &OutageLog {
+        &self.quorum.outage_log
+    }
+
     fn poll_locks<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>> {
         Box::pin(self.quorum.poll_locks(names, self.node_timeout))
     }
@@ -547,27 +548,13 @@ impl Administration for RedisBackend {
     }
 
     fn diagnose(&self) -> BoxFuture<'_, Vec<Diagnosis>> {
-        Box::pin(join_all(self.admins.iter().map(async |node| {
-            let mut diagnosis = node.diagnose(self.quorum.registry.keys()).await;
-            if self.needs_persistence && diagnosis.append_only == Some(false) {
-                diagnosis.problems.push(NOT_PERSISTENT.to_owned());
-            }
-            for problem in &mut diagnosis.problems {
-                if problem.contains("CONFIG SET") || problem.contains("ACL SETUSER") {
-                    problem.push_str(MAKE_PERMANENT);
-                }
-            }
-            let max_ttl = self.quorum.registry.max_ttl();
-            diagnosis.warnings.extend(long_ttl::warning(diagnosis.recorded_ttl, max_ttl));
-            if let Some(down_after) = diagnosis.down_after {
-                diagnosis.warnings.extend(failover_time::warning(down_after, self.default_ttl));
-            }
-            if let Some(timeout) = diagnosis.cluster_node_timeout {
-                diagnosis
-                    .warnings
-                    .extend(failover_time::cluster_warning(timeout, self.default_ttl));
-            }
-            diagnosis
-        })))
+        let registry = &self.quorum.registry;
+        let diagnoses = join_all(self.admins.iter().map(|node| node.diagnose(registry.keys())));
+        let settings = advice::Settings {
+            ttl: self.default_ttl,
+            max_ttl: registry.max_ttl(),
+            is_existing_fleet: self.is_existing_fleet,
+        };
+        Box::pin(async move { advice::add_to(diagnoses.await, &settings) })
     }
 }

@@ -6,10 +6,7 @@
 //!
 //! A caller without `may_queue` waits for an outage to end, but fails if the lock is held.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use tokio::{
@@ -41,9 +38,6 @@ const RETRY: Backoff =
 /// The backoff between polls of a held raw key. With jitter, polls are at most 75 ms apart.
 const RAW_POLL: Backoff =
     Backoff { first: Duration::from_millis(20), cap: Duration::from_millis(50) };
-
-/// How long an acquisition may lack a quorum of voting nodes before it logs a warning.
-const WARN_AFTER: Duration = Duration::from_secs(1);
 
 /// Acquires a lock, waiting up to `params.wait`.
 ///
@@ -146,7 +140,9 @@ async fn repeat(acquisition: &Acquisition<'_>) -> Result<Granted, AcquireError> 
         let wait = Wait { end, node_timeout, permit: &mut permit };
         let mut error = match attempt_unless_overloaded(acquisition, wait, left).await {
             Ok(granted) => {
-                note_success(quorum, key, attempts);
+                if attempts > 1 {
+                    tracing::debug!(lock = key.as_str(), attempts, "acquired after retries");
+                }
                 return Ok(granted);
             }
             Err(error) => error,
@@ -165,7 +161,7 @@ async fn repeat(acquisition: &Acquisition<'_>) -> Result<Granted, AcquireError> 
         if left.is_zero() || !may_retry(&error, params, quorum.drivers.len()) {
             return Err(error);
         }
-        warn_of_outage(quorum, &error, waited);
+        quorum.outage_log.attempt_failed(&error);
 
         // 4. Back off.
         is_polling = quorum.has_raw_keys() && error.is_contended();
@@ -180,7 +176,7 @@ async fn repeat(acquisition: &Acquisition<'_>) -> Result<Granted, AcquireError> 
         }
 
         // 5. If the attempt failed because nodes refuse writes, wait for them to recover.
-        wait_until_writable(quorum, key, &error, called, end).await;
+        wait_until_writable(quorum, key, &error, end).await;
     }
 }
 
@@ -237,13 +233,6 @@ fn without_wait(params: &LockParams, min_timeout: Duration) -> LockParams {
     }
 }
 
-fn note_success(quorum: &Quorum, key: &Key, attempts: u32) {
-    quorum.has_warned.store(false, Ordering::Relaxed);
-    if attempts > 1 {
-        tracing::debug!(lock = key.as_str(), attempts, "acquired after retries");
-    }
-}
-
 /// Whether another attempt may follow. A caller that may not queue only retries during an outage.
 fn may_retry(error: &AcquireError, params: &LockParams, nodes: usize) -> bool {
     if !error.is_retryable() {
@@ -258,20 +247,14 @@ fn is_outage(error: &AcquireError, nodes: usize) -> bool {
 }
 
 /// Sends nothing, because the drivers' inspections detect the recovery once for all waiters.
-async fn wait_until_writable(
-    quorum: &Quorum,
-    key: &Key,
-    error: &AcquireError,
-    called: Moment,
-    end: Instant,
-) {
+async fn wait_until_writable(quorum: &Quorum, key: &Key, error: &AcquireError, end: Instant) {
     let mut has_logged = false;
     while Instant::now() < end && is_still_unwritable(quorum, error) {
         if !has_logged {
             has_logged = true;
             tracing::debug!(lock = key.as_str(), "waiting for the nodes to accept writes");
         }
-        warn_of_outage(quorum, error, quorum.clock.now().since(called));
+        quorum.outage_log.attempt_failed(error);
         let left = end.saturating_duration_since(Instant::now());
         sleep(RETRY.random_delay(u32::MAX, &quorum.random).min(left)).await;
     }
@@ -288,14 +271,6 @@ fn is_still_unwritable(quorum: &Quorum, error: &AcquireError) -> bool {
     still_refuses
         && states().filter(|state| *state == NodeState::Voting).count() < quorum.majority_size()
         && quorum.closed().is_none()
-}
-
-/// Logs one warning for each period without a quorum of voting nodes.
-fn warn_of_outage(quorum: &Quorum, error: &AcquireError, waited: Duration) {
-    let AcquireError::NoQuorum(attempt) = error else { return };
-    if waited >= WARN_AFTER && !quorum.has_warned.swap(true, Ordering::Relaxed) {
-        tracing::warn!("cannot acquire locks because too few nodes are voting {attempt}");
-    }
 }
 
 /// Makes one attempt for a waiter on a raw key. `min_timeout` replaces the configured node timeout if it is longer.

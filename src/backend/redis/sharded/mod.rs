@@ -28,6 +28,7 @@ use crate::{
             Administration, Backend, Grant, JobRecords, Locks, Occupancy, Pending, PolledLock,
             RecordKind, States, Unanswered,
         },
+        outage_log::OutageLog,
         slot_turns::SlotTurns,
         status::StatusReceiver,
     },
@@ -152,6 +153,10 @@ impl Locks for Sharded {
 
     fn headroom(&self) -> &Headroom {
         self.at(self.focus.start).headroom()
+    }
+
+    fn outage_log(&self) -> &OutageLog {
+        self.at(self.focus.start).outage_log()
     }
 
     fn max_fan_out(&self) -> usize {

@@ -4,7 +4,7 @@ use futures::{StreamExt, stream};
 use quorumlock::{Holder, Locker};
 
 use super::{
-    selection::{CONCURRENCY, Prompt, conclude, confirmed, note_failed_nodes},
+    selection::{CONCURRENCY, FailedNodes, Prompt, conclude, confirmed},
     who::failure,
 };
 use crate::{
@@ -31,7 +31,9 @@ pub(crate) async fn free(fleet: &Fleet, selection: Selection) -> Result<End, Fai
         return Ok(End::Exited(1));
     }
 
-    let releases = held.iter().map(|(name, holder)| release(&locker, name, holder, &selection));
+    let failed_nodes = FailedNodes::default();
+    let releases =
+        held.iter().map(|(name, holder)| release(&locker, name, holder, &selection, &failed_nodes));
     let results: Vec<_> = stream::iter(releases).buffered(CONCURRENCY).collect().await;
     conclude(results.into_iter().filter_map(Result::err).collect())
 }
@@ -41,12 +43,13 @@ async fn release(
     name: &str,
     holder: &Holder,
     selection: &Selection,
+    failed_nodes: &FailedNodes,
 ) -> Result<(), Failure> {
     let released = locker.force_release(name, holder).await;
     let name = printable(name);
     let identity = printable(holder_name(holder));
     let nodes = released.map_err(|error| failure(&format!("release {name}"), &error))?;
-    note_failed_nodes(&nodes);
+    failed_nodes.note(&nodes);
 
     let freed = nodes.done();
     if freed > 0 {

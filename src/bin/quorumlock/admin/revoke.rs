@@ -1,13 +1,13 @@
 //! `quorumlock revoke`: stops the holders of locks, and waits until their acquisitions are gone.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, future::ready, time::Duration};
 
 use futures::{StreamExt, stream};
 use quorumlock::{Holder, Locker};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    selection::{CONCURRENCY, Prompt, conclude, confirmed, note_failed_nodes},
+    selection::{CONCURRENCY, FailedNodes, Prompt, conclude, confirmed},
     who::failure,
 };
 use crate::{
@@ -44,7 +44,10 @@ pub(crate) async fn revoke(fleet: &Fleet, selection: Selection) -> Result<End, F
     let mut pending = Vec::new();
     let mut failures = Vec::new();
     let total = held.len();
-    let calls = held.into_iter().map(|(name, holder)| Revocation::begin(&locker, name, holder));
+    let failed_nodes = FailedNodes::default();
+    let calls = held
+        .into_iter()
+        .map(|(name, holder)| Revocation::begin(&locker, name, holder, &failed_nodes));
     let mut results = stream::iter(calls).buffered(CONCURRENCY).zip(stream::iter(1..=total));
     while let Some((result, count)) = results.next().await {
         if count % PROGRESS_STEP == 0 {
@@ -58,14 +61,26 @@ pub(crate) async fn revoke(fleet: &Fleet, selection: Selection) -> Result<End, F
 
     if let Some(longest) = pending.iter().map(|revocation| revocation.expires).max() {
         note(&format!("waiting for the expiry, in {:.0} s or more", longest.as_secs_f64().ceil()));
-        note(
-            "a scheduled job is retried after a revocation; to stop it, run `quorumlock jobs pause NAME`",
-        );
+        if let Some(job) = first_job(&locker, &pending).await {
+            note(&format!(
+                "a scheduled job, such as {job}, is retried after a revocation; to stop it, run \
+                 `quorumlock jobs pause NAME`"
+            ));
+        }
         // On etcd, the failed renewal restarts the TTL.
         let limit = longest.saturating_mul(3).saturating_add(OUTAGE_ALLOWANCE);
         failures.extend(wait_until_gone(&locker, pending, limit).await);
     }
     conclude(failures)
+}
+
+/// Returns the name of a revoked lock that belongs to a job, unless the search takes too long.
+async fn first_job(locker: &Locker, revoked: &[Revocation]) -> Option<String> {
+    let reads = revoked.iter().map(async |Revocation { name, .. }| {
+        locker.job(name).await.ok().flatten().map(|_| printable(name))
+    });
+    let mut jobs = stream::iter(reads).buffer_unordered(CONCURRENCY).filter_map(ready);
+    timeout(MAX_POLL_INTERVAL, jobs.next()).await.ok().flatten()
 }
 
 struct Revocation {
@@ -84,13 +99,18 @@ enum Progress {
 }
 
 impl Revocation {
-    async fn begin(locker: &Locker, name: String, holder: Holder) -> Result<Self, Failure> {
+    async fn begin(
+        locker: &Locker,
+        name: String,
+        holder: Holder,
+        failed_nodes: &FailedNodes,
+    ) -> Result<Self, Failure> {
         let mut has_revoked = false;
         if !holder.is_revoked() {
             let nodes = locker.revoke(&name, &holder).await;
             let nodes =
                 nodes.map_err(|error| failure(&format!("revoke {}", printable(&name)), &error))?;
-            note_failed_nodes(&nodes);
+            failed_nodes.note(&nodes);
             has_revoked = nodes.done() > 0;
         }
         Ok(Self { name, expires: holder.remaining(), holder, has_revoked })

@@ -1,6 +1,10 @@
 //! Lists the acquisitions for `free` and `revoke` once, and has the operator confirm them.
 
-use std::io::{self, IsTerminal, Write};
+use std::{
+    cell::RefCell,
+    collections::BTreeSet,
+    io::{self, IsTerminal, Write},
+};
 
 use quorumlock::{Holder, Locker, NodeOutcome, NodeReports};
 
@@ -98,9 +102,17 @@ fn confirm(held: &[(String, Holder)], Prompt { verb, question }: &Prompt) -> Res
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
-pub(super) fn note_failed_nodes(nodes: &NodeReports) {
-    for failed in nodes.iter().filter(|node| matches!(node.outcome, NodeOutcome::Failed(_))) {
-        note(&printable(&failed.to_string()));
+/// Reports each node that fails once, however many locks are selected.
+#[derive(Default)]
+pub(super) struct FailedNodes(RefCell<BTreeSet<String>>);
+
+impl FailedNodes {
+    pub(super) fn note(&self, nodes: &NodeReports) {
+        for failed in nodes.iter().filter(|node| matches!(node.outcome, NodeOutcome::Failed(_))) {
+            if self.0.borrow_mut().insert(failed.node.to_string()) {
+                note(&printable(&failed.to_string()));
+            }
+        }
     }
 }
 

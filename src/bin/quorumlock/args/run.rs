@@ -59,8 +59,8 @@ pub(crate) struct Run {
     /// run fails, and skips if it succeeds, even after the period has ended. Shortening TIME does
     /// not shorten an existing record; a warning is printed while that record outlasts the new
     /// period.
-    #[arg(long, value_name = "TIME", value_parser = duration::parse, group = "mode")]
-    pub(crate) once_per: Option<Duration>,
+    #[arg(long, value_name = "TIME", value_parser = Period::parse, group = "mode")]
+    pub(crate) once_per: Option<Period>,
     /// Use a semaphore that allows up to NUMBER concurrent commands (at most 512)
     ///
     /// All callers should pass the same number. "quorumlock who" lists the permits as NAME#1,
@@ -82,11 +82,27 @@ pub(crate) struct Run {
     /// Take the plain, exclusive lock; this is the default, and is accepted for flock's sake
     #[arg(short = 'x', short_alias = 'e', long, conflicts_with_all = ["permits", "read", "write"])]
     exclusive: bool,
+    /// Ignored, because the command inherits no file descriptor for the lock
+    #[arg(short = 'o', long, hide = true)]
+    close: bool,
     /// Refused, because flock's shared lock has no equivalent that a plain run would respect
     #[arg(short, long, hide = true)]
     shared: bool,
     #[command(flatten)]
     pub(crate) task: Task,
+}
+
+/// A duration that is long enough to be meant in months.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Period {
+    pub(crate) length: Duration,
+    pub(crate) is_ambiguous: bool,
+}
+
+impl Period {
+    fn parse(text: &str) -> Result<Self, String> {
+        Ok(Self { length: duration::parse(text)?, is_ambiguous: duration::has_capital_m(text) })
+    }
 }
 
 const SHARED: &str = "-s is not supported, because a shared run would not exclude a plain run of the \
@@ -114,8 +130,8 @@ impl Run {
 ///
 /// A command that is missing, is not executable or names a missing script interpreter is refused
 /// before connecting. The warnings name each cause of a node's outage, such as rejected
-/// credentials, and the node's recovery. An outage shorter than 2 s may not be reported. quorumlock
-/// also exits when --max-hold elapses.
+/// credentials, and the node's recovery. An outage shorter than 5 s is not reported. A standby prints
+/// one line when it waits, and one when it is elected. quorumlock also exits when --max-hold elapses.
 #[derive(Args, Debug)]
 pub(crate) struct Task {
     #[command(flatten)]
@@ -136,20 +152,24 @@ pub(crate) struct Task {
 /// seconds since the Unix epoch.
 ///
 /// The command is checked, and outages are reported, as described in "quorumlock lead --help".
-/// Failed and skipped runs are reported too. After SIGTERM, SIGINT, SIGHUP or SIGQUIT, the exit
+/// The next run is printed at the start, and failed and skipped runs are reported too.
+///
+/// After SIGTERM, SIGINT, SIGHUP or SIGQUIT, the exit
 /// status is 128 plus the signal's number.
 #[derive(Args, Debug)]
 #[command(override_usage = "quorumlock cron [OPTIONS] <NAME> <SCHEDULE> <COMMAND>...
        quorumlock cron [OPTIONS] --next <NUMBER> <SCHEDULE>")]
 pub(crate) struct Cron {
     /// Time zone of the schedule, such as Europe/Berlin; a CRON_TZ= prefix takes precedence
+    ///
+    /// The variable TZ and the time zone of this machine are ignored.
     #[arg(long, value_name = "ZONE", default_value = "UTC")]
     pub(crate) tz: String,
     /// How late a missed run may still start
     ///
     /// Values below 5s count as 5s.
-    #[arg(long, value_name = "TIME", value_parser = duration::parse, default_value = "1h")]
-    pub(crate) catch_up: Duration,
+    #[arg(long, value_name = "TIME", value_parser = Period::parse, default_value = "1h")]
+    pub(crate) catch_up: Period,
     /// Delay each run by up to TIME, to spread jobs that share a schedule
     ///
     /// All machines compute the same delay from the name and the scheduled time. It is at most half

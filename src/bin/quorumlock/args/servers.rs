@@ -44,9 +44,25 @@ pub(crate) struct Servers {
     /// prefix would not exclude the others. Versions before 0.1.6 ignore the variable.
     #[arg(long, value_name = "PREFIX", global = true)]
     pub(crate) key_prefix: Option<String>,
+    /// Declare that the servers have been used before, so that empty ones count as restarted
+    ///
+    /// Set this in production, on Redis and PostgreSQL. It equals existing_fleet in the config
+    /// file. Servers that really are new then wait for one quarantine before their first lock. The
+    /// variable is 1 or true, and cannot turn the config file's setting off.
+    #[arg(long, global = true, env = "QUORUMLOCK_EXISTING_FLEET", value_parser = parse_switch)]
+    pub(crate) existing_fleet: bool,
     /// Log connections, node states, warnings and --once-per skips to stderr; -vv logs more
     ///
     /// -vv adds debug events, such as failed attempts and renewals. -vvv adds trace events.
     #[arg(short, long, global = true, action = ArgAction::Count)]
     pub(crate) verbose: u8,
+}
+
+/// An empty variable counts as unset.
+fn parse_switch(text: &str) -> Result<bool, &'static str> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "1" | "true" | "yes" | "on" => Ok(true),
+        "" | "0" | "false" | "no" | "off" => Ok(false),
+        _ => Err("QUORUMLOCK_EXISTING_FLEET must be true or false"),
+    }
 }

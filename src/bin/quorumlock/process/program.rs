@@ -2,6 +2,7 @@
 
 use std::{
     env,
+    error::Error,
     ffi::{OsStr, OsString},
     fs::File,
     io::{self, ErrorKind, Read},
@@ -18,6 +19,8 @@ const MAX_SHEBANG: u64 = 256;
 /// How many levels of interpreters are checked. A script can name itself.
 const MAX_DEPTH: u8 = 4;
 const NO_SHELL: &str = "; the command runs without a shell: remove the quotes, or use sh -c";
+const CRLF: &str = "the script has Windows line ends (CRLF), so its interpreter is not found; \
+    convert it with dos2unix, or with sed -i 's/\\r$//'";
 
 /// Fails with the exit status that starting the command would produce.
 pub(crate) fn check_command(command: &[OsString]) -> Result<(), Failure> {
@@ -28,10 +31,21 @@ pub(crate) fn check_command(command: &[OsString]) -> Result<(), Failure> {
     })
 }
 
+/// Fails if `program` is a script whose interpreter is missing. The system would report the script
+/// itself as missing.
+pub(super) fn check_script(program: &OsStr) -> io::Result<()> {
+    let Err(error) = search(program, MAX_DEPTH) else { return Ok(()) };
+    let is_of_interpreter =
+        error.get_ref().is_some_and(<dyn Error + Send + Sync>::is::<InterpreterError>);
+    if is_of_interpreter && error.kind() == ErrorKind::NotFound { Err(error) } else { Ok(()) }
+}
+
 /// Returns the message for a program that cannot be started.
 pub(super) fn explain_failed_start(program: &OsStr, error: &io::Error) -> String {
     let program = program.to_string_lossy();
-    let is_command_line = error.kind() == ErrorKind::NotFound && program.contains(' ');
+    let is_command_line = error.kind() == ErrorKind::NotFound
+        && program.contains(' ')
+        && !Path::new(&*program).exists();
     let advice = if is_command_line { NO_SHELL } else { "" };
     format!("{program:.1000}: {error}{advice}")
 }
@@ -83,8 +97,17 @@ fn check_interpreter(head: &[u8], depth: u8) -> io::Result<()> {
     Ok(())
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct InterpreterError(String);
+
 fn interpreter_error(name: &OsStr, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("interpreter {}: {error}", name.to_string_lossy()))
+    let message = if name.as_bytes().ends_with(b"\r") {
+        CRLF.to_owned()
+    } else {
+        format!("interpreter {}: {error}", name.to_string_lossy())
+    };
+    io::Error::new(error.kind(), InterpreterError(message))
 }
 
 /// Returns a script's interpreter, and the program that it starts if the line is a plain `env PROGRAM`.

@@ -25,7 +25,7 @@ use tokio::{
 
 use super::{
     deadlines::Limits,
-    program::explain_failed_start,
+    program::{check_script, explain_failed_start},
     protocol::{Channel, Report, Request},
     scope::{Daemons, Scope},
     signals::{self, Received, TERMINATION_SIGNALS},
@@ -278,6 +278,7 @@ impl Watcher {
 
 /// Like `execvp`, leaves an executable file without a shebang to the shell.
 fn spawn(program: &OsString, arguments: &[OsString], stdin: &OwnedFd) -> io::Result<Child> {
+    check_script(program)?;
     let start = |command: &mut Command| command.args(arguments).stdin(stdin.try_clone()?).spawn();
     match start(&mut Command::new(program)) {
         Err(error) if Errno::from_io_error(&error) == Some(Errno::NOEXEC) => {

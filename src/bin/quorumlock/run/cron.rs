@@ -9,11 +9,11 @@ use futures::FutureExt;
 use quorumlock::{AcquireError, FencedGuard, Locker, Schedule};
 use tokio::sync::{Mutex, Notify};
 
-use super::{mode::Mode, outages, session::Session};
+use super::{mode::Mode, outages, preview, session::Session};
 use crate::{
     args::{Cron, Task},
     exit::End,
-    output::failure::Failure,
+    output::failure::{Failure, note},
     process::{Job, Signals, check_command},
     run::wait::Wait,
     settings::servers::Fleet,
@@ -28,12 +28,14 @@ enum Stop {
 
 /// Runs until a signal arrives.
 pub(crate) async fn cron(fleet: &Fleet, cron: Cron) -> Result<End, Failure> {
-    let schedule = schedule(&cron)?;
+    let schedule = preview::schedule(&cron)?;
+    let next_run = preview::next_run(&cron, &schedule)?;
     let task = Task { hold: cron.hold, name: cron.name, command: cron.command };
     check_command(&task.command)?;
 
     let wait = Wait::up_to(Duration::MAX);
     let mut session = Session::open(fleet, &task, 0, wait)?;
+    note(&next_run);
     let state = Mutex::new(State { signals: &mut session.signals, job: None });
     let runner = Runner {
         task: &task,
@@ -56,16 +58,6 @@ pub(crate) async fn cron(fleet: &Fleet, cron: Cron) -> Result<End, Failure> {
     // Unlike `Session::end`, this leaves time to write the last run's completion record.
     session.locker.shutdown().await;
     session.end(end).await
-}
-
-pub(super) fn schedule(cron: &Cron) -> Result<Schedule, Failure> {
-    let schedule = Schedule::cron(cron.expression(), &cron.tz)
-        .map_err(|error| Failure::new(End::Usage, &error))?;
-    let schedule = schedule.catch_up(cron.catch_up).jitter(cron.jitter).attempts(cron.attempts);
-    Ok(match cron.total_attempts {
-        Some(total) => schedule.total_attempts(total),
-        None => schedule,
-    })
 }
 
 struct Runner<'a> {

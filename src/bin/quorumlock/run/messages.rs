@@ -9,6 +9,7 @@ use tracing::Level;
 
 use super::{mode::Mode, wait::node_states};
 use crate::{
+    args::Period,
     output::{
         failure::{note, note_if_interactive},
         show::holder_name,
@@ -27,6 +28,16 @@ pub(super) fn warn_of_long_ttl(fleet: &Fleet, ttl: Duration) {
     if ttl > DEFAULT_TTL && fleet.max_ttl.is_none() && fleet.is_redis() && !prints_warnings() {
         note_if_interactive(LONG_TTL);
     }
+}
+
+/// Returns the length of `period`, after a note if it may have been meant in months.
+pub(super) fn length_of(period: Period, option: &str) -> Duration {
+    if period.is_ambiguous {
+        note(&format!(
+            "{option} reads M as minutes, not months; write m for minutes, or use days, as in 30d"
+        ));
+    }
+    period.length
 }
 
 /// Explains why a contended lock was not acquired.
@@ -48,22 +59,28 @@ pub(super) async fn refusal(locker: &Locker, name: &str, mode: Mode) -> String {
     format!("cannot acquire {name:?}: {cause}{hint}")
 }
 
-/// Prints the reason for the wait after one second. Never resolves.
-pub(super) async fn report_waiting<T>(locker: &Locker, name: &str) -> T {
+/// Prints the reason for the wait after one second, and then sets `has_waited`. Never resolves.
+pub(super) async fn report_waiting<T>(
+    locker: &Locker,
+    name: &str,
+    print: fn(&str),
+    has_waited: &mut bool,
+) -> T {
     sleep(Duration::from_secs(1)).await;
-    announce_wait(locker, name).await;
+    announce_wait(locker, name, print).await;
+    *has_waited = true;
     std::future::pending().await
 }
 
-pub(super) async fn announce_wait(locker: &Locker, name: &str) {
+pub(super) async fn announce_wait(locker: &Locker, name: &str, print: fn(&str)) {
     if !locker.is_ready() {
-        note_if_interactive(&format!("waiting for a quorum [{}]", node_states(locker)));
+        print(&format!("waiting for a quorum [{}]", node_states(locker)));
     } else if is_nested(locker, name).await {
         note(&format!(
             "waiting for {name:?} inside a command that was started under the same lock; locks are not reentrant, so this nested run may deadlock"
         ));
     } else {
-        note_if_interactive(&format!("waiting for {name}{}", holder_suffix(locker, name).await));
+        print(&format!("waiting for {name}{}", holder_suffix(locker, name).await));
     }
 }
 

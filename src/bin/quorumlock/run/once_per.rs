@@ -17,7 +17,7 @@ use super::{
 use crate::{
     clock,
     exit::End,
-    output::failure::{Failure, note},
+    output::failure::{Failure, note, note_if_interactive},
     process::{Job, Signals},
 };
 
@@ -57,7 +57,7 @@ impl Session<'_> {
 
             if !is_announced {
                 is_announced = true;
-                announce_wait(&self.locker, &self.task.name).await;
+                announce_wait(&self.locker, &self.task.name, note_if_interactive).await;
             }
             tokio::select! {
                 () = sleep(left.min(RETRY_INTERVAL)) => {}

@@ -7,8 +7,9 @@ use tokio::time::sleep;
 
 use crate::{output::failure::note, settings::config::explain};
 
-/// A node must be unavailable at two consecutive polls, so an immediate reconnect is not reported.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The polls that an outage must outlast, because brief faults are routine.
+const SILENT_POLLS: u8 = 5;
 /// Limits the messages per outage, because a cause can contain text that changes with every attempt.
 const MAX_CAUSES: usize = 8;
 
@@ -27,23 +28,22 @@ pub(super) async fn report<T>(locker: &Locker) -> T {
 
 #[derive(Default)]
 struct Outage {
-    has_begun: bool,
+    polls: u8,
     reported: BTreeSet<String>,
 }
 
 impl Outage {
     /// Records the node's state at one poll. Returns the change to report, if any.
     ///
-    /// `self` tracks the node's current outage: whether it has begun, and which causes were reported.
+    /// `self` tracks the node's current outage: how long it has lasted, and which causes were reported.
     fn observe(&mut self, state: &NodeState) -> Option<String> {
         if *state == NodeState::Voting {
             let was_reported = !self.reported.is_empty();
             *self = Self::default();
             return was_reported.then(|| "available again".to_owned());
         }
-        // The first poll of an outage reports nothing, because the node may reconnect immediately.
-        if !self.has_begun {
-            self.has_begun = true;
+        self.polls = self.polls.saturating_add(1);
+        if self.polls <= SILENT_POLLS {
             return None;
         }
 
@@ -74,10 +74,10 @@ mod tests {
         let (up, down) = (NodeState::Voting, NodeState::Unresponsive);
         let refused = NodeState::Refused { why: "why".to_owned() };
         let mut outage = Outage::default();
+        for state in [&down; 5].into_iter().chain([&up]).chain([&down; 5]) {
+            assert_eq!(outage.observe(state), None);
+        }
         for (state, expected) in [
-            (&down, None),
-            (&up, None),
-            (&down, None),
             (&down, Some("unavailable: not responding")),
             (&refused, Some("unavailable: refused: why")),
             (&down, None),

@@ -1,10 +1,11 @@
-//! `quorumlock cron --next`: prints the coming run times.
+//! Builds the schedule of `quorumlock cron`, and shows its coming run times.
 
-use std::time::SystemTime;
+use std::{env, time::SystemTime};
 
 use jiff::{Timestamp, tz::TimeZone};
+use quorumlock::Schedule;
 
-use super::cron::schedule;
+use super::messages::length_of;
 use crate::{
     args::Cron,
     exit::End,
@@ -17,6 +18,18 @@ use crate::{
 /// RFC 3339, and the day of the week.
 const FORMAT: &str = "%Y-%m-%dT%H:%M:%S%.f%:z %a";
 
+pub(super) fn schedule(cron: &Cron) -> Result<Schedule, Failure> {
+    let schedule = Schedule::cron(cron.expression(), &cron.tz)
+        .map_err(|error| Failure::new(End::Usage, &error))?;
+    let catch_up = length_of(cron.catch_up, "--catch-up");
+    let schedule = schedule.catch_up(catch_up).jitter(cron.jitter).attempts(cron.attempts);
+    Ok(match cron.total_attempts {
+        Some(total) => schedule.total_attempts(total),
+        None => schedule,
+    })
+}
+
+/// `quorumlock cron --next`.
 pub(crate) fn print(cron: &Cron, count: u16) -> Result<End, Failure> {
     let schedule = schedule(cron)?;
     if let Some(warning) = schedule.warning() {
@@ -26,17 +39,40 @@ pub(crate) fn print(cron: &Cron, count: u16) -> Result<End, Failure> {
         note("each run starts up to --jitter after these times");
     }
 
+    for time in coming_times(&schedule, time_zone(cron, &schedule)?).take(count.into()) {
+        write(format!("{time}\n"));
+    }
+    Ok(End::Exited(0))
+}
+
+/// Describes the time zone and the next run, for the log of a scheduler that starts.
+pub(super) fn next_run(cron: &Cron, schedule: &Schedule) -> Result<String, Failure> {
+    let zone = time_zone(cron, schedule)?;
+    let zone_name = zone.iana_name().unwrap_or(&cron.tz).to_owned();
+    let next = coming_times(schedule, zone).next().unwrap_or_else(|| "never".to_owned());
+    let line = format!("{} is scheduled in the time zone {zone_name}; next run: {next}", cron.name);
+
+    let variable = env::var("TZ").unwrap_or_default();
+    let variable = variable.trim_start_matches(':');
+    let is_ignored = zone_name == "UTC" && !["", "UTC", "Etc/UTC"].contains(&variable);
+    Ok(if is_ignored {
+        format!("{line}; TZ is ignored, so pass --tz to change the zone")
+    } else {
+        line
+    })
+}
+
+fn time_zone(cron: &Cron, schedule: &Schedule) -> Result<TimeZone, Failure> {
     let text = schedule.to_string();
     // An interval has no time zone of its own.
     let own_zone = text.strip_prefix("CRON_TZ=").and_then(|rest| rest.split(' ').next());
-    let zone = TimeZone::get(own_zone.unwrap_or(cron.tz.trim()))
-        .map_err(|error| Failure::new(End::Usage, &error))?;
+    TimeZone::get(own_zone.unwrap_or(cron.tz.trim()))
+        .map_err(|error| Failure::new(End::Usage, &error))
+}
 
+fn coming_times(schedule: &Schedule, zone: TimeZone) -> impl Iterator<Item = String> {
     #[expect(clippy::disallowed_methods, reason = "schedules follow the wall clock")]
     let now = SystemTime::now();
-    let times = schedule.times_after(now).take(count.into());
-    for time in times.map_while(|time| Timestamp::try_from(time).ok()) {
-        write(format!("{}\n", time.to_zoned_datetime(zone.clone()).strftime(FORMAT)));
-    }
-    Ok(End::Exited(0))
+    let times = schedule.times_after(now).map_while(|time| Timestamp::try_from(time).ok());
+    times.map(move |time| time.to_zoned_datetime(zone.clone()).strftime(FORMAT).to_string())
 }

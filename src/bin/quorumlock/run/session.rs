@@ -16,7 +16,7 @@ use crate::{
     args::Task,
     duration::part,
     exit::End,
-    output::failure::{Failure, note},
+    output::failure::{Failure, note, note_if_interactive},
     process::{Job, Signals},
     settings::servers::Fleet,
 };
@@ -29,6 +29,10 @@ pub(super) struct Session<'a> {
     pub(super) signals: Signals,
     pub(super) task: &'a Task,
     pub(super) outage: Outage,
+    /// Whether the command runs as a leader. A standby may wait for days, so it logs that it is waiting.
+    pub(super) is_election: bool,
+    /// Whether the log shows this process as waiting, or as having lost the lock.
+    is_standby: bool,
     /// The exit status if the lock is already held.
     conflict_status: u8,
 }
@@ -73,6 +77,8 @@ impl<'a> Session<'a> {
             signals,
             task,
             outage: Outage::default(),
+            is_election: false,
+            is_standby: false,
             conflict_status,
         })
     }
@@ -87,19 +93,24 @@ impl<'a> Session<'a> {
 
     /// Runs the command under the lock or a semaphore permit.
     pub(super) async fn locked(&mut self, wait: Wait, mode: Mode) -> Result<End, Failure> {
-        let Self { locker, signals, task, outage, .. } = self;
+        let Self { locker, signals, task, outage, is_election, is_standby, .. } = self;
+        let print = if *is_election { note } else { note_if_interactive };
         // A signal or a missing permission aborts the wait. The reports only print, and never end.
         let acquired = tokio::select! {
             acquired = acquire(locker, &task.name, mode, wait) => acquired,
             signal = signals.next() => return Err(Failure::silent(End::by(signal))),
             failure = denied(locker, &task.name) => return Err(failure),
-            never = report_waiting(locker, &task.name) => never,
+            never = report_waiting(locker, &task.name, print, is_standby) => never,
             never = outage.report(locker, &task.name) => never,
         };
         let (lock, token) = match acquired {
             Ok(lock) => lock,
             Err(error) => return Err(self.not_acquired(&error, mode).await),
         };
+
+        if *is_election && *is_standby {
+            note(&format!("elected as the leader of {}", task.name));
+        }
 
         let scheduled_at = None;
         let mut job = Job::start(task, locker, &lock, token, scheduled_at);
@@ -111,6 +122,7 @@ impl<'a> Session<'a> {
         let released = lock.release().await;
         if let (Ok(job), End::Lost) = (&job, end) {
             note(&job.explain_loss());
+            *is_standby = true;
             return Ok(End::Lost);
         }
         let Err(error) = released else { return Ok(end) };

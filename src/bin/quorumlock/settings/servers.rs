@@ -31,6 +31,10 @@ const NO_NODES: &str = "\
 no servers configured. Set QUORUMLOCK_NODES to a comma-separated list of URLs, \
 or add them to /etc/quorumlock.toml: nodes = [\"redis://127.0.0.1\"]";
 
+const BOTH_FLEETS: &str = "\
+--existing-fleet or QUORUMLOCK_EXISTING_FLEET contradicts new_fleet in the config file; \
+remove new_fleet, which is only for tests";
+
 /// The servers and their connection settings.
 #[derive(Clone, Default)]
 pub(crate) struct Fleet {
@@ -55,6 +59,11 @@ impl Fleet {
         from_file.is_prefix_given = given.key_prefix.is_some() || variable.is_ok();
         let prefix = key_prefix::choose(given.key_prefix, variable, from_file.config.key_prefix);
         from_file.config.key_prefix = prefix.map_err(|why| invalid(&why))?;
+
+        if given.existing_fleet && from_file.config.new_fleet {
+            return Err(invalid(BOTH_FLEETS));
+        }
+        from_file.config.existing_fleet |= given.existing_fleet;
 
         // `given.nodes` comes from the command line or `QUORUMLOCK_NODES`. If it repeats the file's
         // nodes, the file is used, because `with_nodes` discards the nodes' names.

@@ -12,6 +12,7 @@ use crate::{
     backend::{
         interface::{Lease, RecordKind},
         metrics,
+        outage_log::WARN_AFTER,
     },
     client::{
         guard::fenced_guard::FencedGuard,
@@ -53,8 +54,9 @@ impl Scheduler<'_> {
         occurrence: Occurrence,
         eligible: Eligible,
     ) -> Result<Option<Run>, AcquireError> {
-        let locker = self.locker.with_reserve();
+        let locker = self.locker.labelled(self.name).with_reserve();
         let mut delay = RETRY_DELAY;
+        let mut warn_at = None;
         let mut has_warned = false;
         while self.now() < occurrence.next {
             let options = LockOptions::new().wait_timeout(occurrence.left(self.now()));
@@ -63,6 +65,7 @@ impl Scheduler<'_> {
                 () = self.stopping.cancelled() => return Err(AcquireError::ShutDown),
                 acquired = locker.acquire_as(self.name, &options) => acquired,
             };
+            let was_acquired = acquired.is_ok();
             let claimed = match acquired {
                 Ok(guard) => self.choose_run(guard, occurrence, eligible).await,
                 Err(error) => Err(error),
@@ -78,10 +81,15 @@ impl Scheduler<'_> {
                 Ok(Some(ref run)) if run.guard.is_lost() => {}
                 Ok(run) => return Ok(run),
                 Err(error) if !error.is_retryable() => return Err(error),
-                // Retry all other errors, but warn only once. Contention is normal, and needs no warning.
-                Err(error) if !has_warned && !error.is_contended() => {
-                    has_warned = true;
-                    tracing::warn!(job = self.name, %error, "cannot start the job; retrying");
+                // Retry all other errors. The client reports failed acquisitions itself.
+                Err(error) if was_acquired && !has_warned => {
+                    let now = self.locker.clock.now();
+                    let has_lasted = now >= *warn_at.get_or_insert(now.plus(WARN_AFTER));
+                    let is_last_try = delay >= occurrence.left(self.now());
+                    if has_lasted || is_last_try {
+                        has_warned = true;
+                        tracing::warn!(job = self.name, %error, "cannot start the job");
+                    }
                 }
                 Err(_) => {}
             }

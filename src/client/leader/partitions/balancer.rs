@@ -51,7 +51,6 @@ impl Warning {
 
 #[derive(Default)]
 struct Warnings {
-    outage: Warning,
     no_room: Warning,
     other_count: Warning,
     crash_loop: Warning,
@@ -100,7 +99,7 @@ impl Balancer {
 
         let orphan_after = ttl.max(REACTION_TIME);
         Ok(Self {
-            locker: locker.for_lock(name),
+            locker: locker.for_lock(name).labelled(name),
             name: name.to_owned(),
             count,
             ttl,
@@ -164,10 +163,11 @@ impl Balancer {
         }
 
         // 4. Report what kept the replica from its plan.
-        if outage.is_some() {
+        if let Some(error) = &outage {
             self.planner.record_outage();
+            self.locker.backend.outage_log().attempt_failed(error);
         }
-        self.report(outage.as_ref());
+        self.report();
 
         // 5. Wait for the next round.
         let mut pause = INTERVAL;
@@ -375,14 +375,9 @@ impl Balancer {
         }
     }
 
-    fn report(&mut self, outage: Option<&AcquireError>) {
+    fn report(&mut self) {
         let name = self.name.as_str();
         let now = self.locker.clock.now();
-
-        if self.warnings.outage.begins(outage.is_some()) {
-            let error = outage.map(tracing::field::display);
-            tracing::warn!(name, error, "cannot acquire partitions; retrying");
-        }
 
         let partitions = self.planner.orphans(now.before(REACTION_TIME));
         if self.warnings.no_room.begins(partitions > 0 && !self.has_room()) {

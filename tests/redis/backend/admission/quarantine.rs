@@ -395,25 +395,3 @@ async fn inspection_reads_the_marker_after_the_state_it_validates() {
         "{got:?}"
     );
 }
-
-#[tokio::test]
-async fn advice_after_a_restart_from_a_snapshot_works_with_new_fleet() {
-    let server = Server::start();
-    let connect = async || {
-        let builder = Locker::builder().urls(&server.url()).new_fleet();
-        builder.ttl(Duration::from_secs(20)).node_timeout(Duration::from_secs(5)).connect().await
-    };
-    let locker = connect().await.unwrap();
-    locker.acquire("r").await.unwrap().release().await.unwrap();
-    locker.shutdown().await;
-    server.ok(&["SAVE"]);
-    server.restart();
-
-    let locker = connect().await.unwrap();
-    let error = locker.try_acquire("r").await.unwrap_err().to_string();
-    assert!(error.contains("flush the servers"), "{error}");
-    locker.shutdown().await;
-
-    server.ok(&["FLUSHALL"]);
-    drop(connect().await.unwrap().try_acquire("r").await.unwrap());
-}

@@ -157,17 +157,19 @@ async fn long_ttl_without_max_ttl_is_reported_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn error_after_a_flush_names_new_fleet_for_tests() {
+async fn advice_during_a_quarantine_is_to_wait() {
     let cluster = SimCluster::new(1);
     let builder = || Locker::builder().sim(&cluster);
     builder().connect().await.unwrap().shutdown().await;
     cluster.flush_all(0);
-    let locker = builder().connect().await.unwrap();
+    let locker = builder().existing_fleet().connect().await.unwrap();
     let error = locker.try_acquire("r").await.unwrap_err().to_string();
-    assert!(error.contains("only in tests") && error.contains("new_fleet()"), "{error}");
-    locker.shutdown().await;
-    cluster.flush_all(0);
-    drop(builder().new_fleet().connect().await.unwrap().try_acquire("r").await.unwrap());
+    assert!(
+        error.ends_with("call wait_until_ready() to wait until the quarantine ends"),
+        "{error}"
+    );
+    locker.wait_until_ready().await.unwrap();
+    drop(locker.try_acquire("r").await.unwrap());
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,10 +1,11 @@
 //! Which ends of a lock are counted and logged as losses.
 
-use std::future::pending;
+use std::{convert::Infallible, future::pending};
 
 use metrics_exporter_prometheus::PrometheusBuilder;
 use quorumlock::{
-    AcquireError, LeadError, LockOptions, Locker, RunError, metrics, sim::SimCluster,
+    AcquireError, LeadError, LockOptions, Locker, Partitions, RunError, Schedule, metrics,
+    sim::SimCluster,
 };
 use tokio::time::{sleep, timeout};
 
@@ -95,4 +96,63 @@ async fn shutdown_does_not_hide_an_expiry_during_a_pause() {
     })
     .await;
     assert_eq!(series, [r#"quorumlock_lost_total{lock="plain",reason="expired"} 1"#]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn expiry_without_renewal_is_a_loss_only_after_extend() {
+    for locker in backends().await {
+        let unrenewed = locker.with_options(LockOptions::new().without_renewal());
+        let (series, warnings) = observe(async {
+            let _throttle = unrenewed.acquire("throttle:1").await.unwrap();
+            let mut extended = unrenewed.acquire("steps:1").await.unwrap();
+            extended.extend(10 * SECOND).await.unwrap();
+            sleep(MINUTE).await;
+        })
+        .await;
+        assert_eq!(series, [r#"quorumlock_lost_total{lock="steps",reason="expired"} 1"#]);
+        let [warning] = &warnings[..] else { panic!("{warnings:?}") };
+        assert!(warning.contains("steps:1") && warning.contains("extend more often"), "{warning}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn elections_jobs_and_partitions_are_labelled_with_their_names() {
+    let locker = Locker::open("memory://").await.unwrap();
+    let endless = async || pending::<Result<(), Infallible>>().await;
+    let mut service = Box::pin(async {
+        tokio::join!(
+            locker.lead_with("relay", async |_| endless().await),
+            locker.lead_with("tenant:7", async |_| endless().await),
+            locker.schedule("export", Schedule::every(SECOND), async |_, _| endless().await),
+            locker.lead_partitions("orders", 2, async |_, _| pending().await),
+            locker.lead_partitions_until(
+                "mail",
+                Partitions::new(3),
+                pending::<()>(),
+                async |_, _| { pending::<Result<(), Infallible>>().await }
+            ),
+        )
+    });
+    let (mut series, _) = observe(async { drop(timeout(MINUTE, &mut service).await) }).await;
+    series.sort();
+    // Each member holds two locks.
+    let expected =
+        [("export", 1), ("mail", 3), ("orders", 2), ("other", 4), ("relay", 1), ("tenant", 1)];
+    let expected =
+        expected.map(|(label, held)| format!("quorumlock_held{{lock=\"{label}\"}} {held}"));
+    assert_eq!(series, expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn over_a_thousand_label_values_cause_one_warning() {
+    let locker = Locker::open("memory://").await.unwrap();
+    for (tenants, expected) in [(0..1_000, 0), (0..1_000, 0), (1_000..1_100, 1)] {
+        let (_, warnings) = observe(async {
+            for tenant in tenants {
+                drop(locker.acquire(&format!("tenant-{tenant}:orders")).await.unwrap());
+            }
+        })
+        .await;
+        assert_eq!(warnings.len(), expected, "{warnings:?}");
+    }
 }

@@ -1,0 +1,119 @@
+//! Logs one warning for each outage that lasts, or that makes a waiting call fail.
+//!
+//! Retries hide a brief fault from the application, so it needs no warning.
+
+use std::{fmt::Display, mem, time::Duration};
+
+use tokio::time::Instant;
+
+use super::headroom;
+use crate::{
+    runtime::Mutex,
+    types::{AcquireError, NodeOutcome, NodeReport},
+};
+
+/// How long a fault must last to be worth a warning.
+pub(crate) const WARN_AFTER: Duration = Duration::from_secs(5);
+/// Failures that are further apart do not show that the outage has lasted.
+const MAX_GAP: Duration = Duration::from_secs(10);
+/// A waiter does not report that the nodes are back, so a failure after this time is a new outage.
+const FORGET_AFTER: Duration = Duration::from_secs(300);
+
+/// Shared by all acquisitions on one set of nodes.
+#[derive(Debug, Default)]
+pub(crate) struct OutageLog(Mutex<Option<Outage>>);
+
+#[derive(Debug)]
+struct Outage {
+    failing_since: Instant,
+    last_failure: Instant,
+    has_warned: bool,
+}
+
+impl Outage {
+    fn new(now: Instant) -> Self {
+        Self { failing_since: now, last_failure: now, has_warned: false }
+    }
+
+    /// Records a failure. Returns `true` once, when the failures have continued for `min_duration`.
+    fn record(&mut self, now: Instant, min_duration: Duration) -> bool {
+        let gap = now.duration_since(mem::replace(&mut self.last_failure, now));
+        if gap > FORGET_AFTER {
+            self.has_warned = false;
+        }
+        if gap > MAX_GAP {
+            self.failing_since = now;
+        }
+        now.duration_since(self.failing_since) >= min_duration
+            && !mem::replace(&mut self.has_warned, true)
+    }
+}
+
+impl OutageLog {
+    /// Records an attempt that has failed, and that may be repeated.
+    pub(crate) fn attempt_failed(&self, error: &AcquireError) {
+        self.record_error(error, WARN_AFTER);
+    }
+
+    /// Records the error of a call that has waited in vain.
+    pub(crate) fn gave_up(&self, error: &AcquireError) {
+        self.record_error(error, Duration::ZERO);
+    }
+
+    /// Records a request that has failed on every node.
+    #[cfg(feature = "etcd")]
+    pub(crate) fn request_failed(&self, nodes: &crate::types::NodeReports) {
+        self.record(&format_args!("[{nodes}]"), WARN_AFTER);
+    }
+
+    /// Records that the nodes have granted a lock, or have reported it as held.
+    pub(crate) fn end(&self) {
+        *self.0.lock() = None;
+    }
+
+    fn record_error(&self, error: &AcquireError, min_duration: Duration) {
+        // A call that has timed out in the client's own queue knows nothing about the nodes.
+        if matches!(error, AcquireError::Contended(attempt) if attempt.nodes.iter().any(has_replied))
+        {
+            return self.end();
+        }
+        // A lack of headroom has its own warning.
+        if let (AcquireError::NoQuorum(attempt), false) = (error, headroom::is_refusal(error)) {
+            self.record(attempt, min_duration);
+        }
+    }
+
+    fn record(&self, cause: &dyn Display, min_duration: Duration) {
+        let now = Instant::now();
+        let should_warn =
+            self.0.lock().get_or_insert_with(|| Outage::new(now)).record(now, min_duration);
+        if should_warn {
+            tracing::warn!("cannot acquire locks because too few nodes are voting {cause}");
+        }
+    }
+}
+
+fn has_replied(node: &NodeReport) -> bool {
+    matches!(node.outcome, NodeOutcome::Answered(_))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the seconds at which failures cause a warning.
+    fn warnings(failures: &[u64]) -> Vec<u64> {
+        let start = Instant::now();
+        let mut outage = Outage::new(start);
+        let mut warns = |at: &u64| outage.record(start + Duration::from_secs(*at), WARN_AFTER);
+        failures.iter().copied().filter(|at| warns(at)).collect()
+    }
+
+    #[test]
+    fn only_continued_failures_cause_a_warning() {
+        assert_eq!(warnings(&[0, 2, 4]), [0; 0]);
+        assert_eq!(warnings(&[0, 4, 60, 64]), [0; 0]);
+        assert_eq!(warnings(&[0, 4, 5, 6, 60, 65]), [5]);
+        assert_eq!(warnings(&[0, 5, 3_600, 3_605]), [5, 3_605]);
+    }
+}

@@ -1,0 +1,105 @@
+//! Messages that tell an operator what has happened, and what to do next.
+
+use std::os::unix::fs::PermissionsExt;
+
+use crate::*;
+
+fn stderr(output: &Output) -> &str {
+    text(&output.stderr)
+}
+
+#[test]
+fn doctor_says_that_jobs_can_repeat_until_the_server_is_persistent() {
+    let fleet = Fleet::with_args(1, &["--appendonly", "no"]);
+    assert!(run(&fleet, &["run", "setup", "true"]).status.success());
+    for (args, status, finding) in
+        [(&["doctor"][..], 1, "to_do"), (&["doctor", "--existing-fleet"], 0, "warnings")]
+    {
+        let (report, code) = json(&fleet, &[args, &["--json"]].concat());
+        assert_eq!(code, status, "{report}");
+        assert!(report["nodes"][0][finding].to_string().contains("repeat jobs"), "{report}");
+    }
+
+    fleet[0].ok(&["CONFIG", "SET", "appendonly", "yes"]);
+    let output = run(&fleet, &["doctor", "--existing-fleet"]);
+    assert!(!text(&output.stdout).contains("repeat jobs"), "{output:?}");
+}
+
+#[test]
+fn doctor_warns_of_two_nodes_once() {
+    let output = run(&Fleet::start(2), &["doctor"]);
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(text(&output.stdout).matches("cannot tolerate a failure").count(), 1, "{output:?}");
+}
+
+#[test]
+fn existing_fleet_quarantines_an_empty_server() {
+    const VARIABLE: &str = "QUORUMLOCK_EXISTING_FLEET";
+    for (flags, value, status) in [
+        (&["--existing-fleet"][..], "0", 69),
+        (&[], "1", 69),
+        (&[], "TRUE", 69),
+        (&[], "false", 0),
+        (&[], "", 0),
+        (&[], "maybe", 64),
+    ] {
+        let fleet = Fleet::start(1);
+        let args = [&["run", "-w", "2s"], flags, &["job", "true"]].concat();
+        let output = quorumlock(&fleet, &args).env(VARIABLE, value).output().unwrap();
+        assert_eq!(output.status.code(), Some(status), "{flags:?} {value}: {output:?}");
+    }
+}
+
+#[test]
+fn existing_fleet_contradicts_new_fleet() {
+    let config = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&config, "new_fleet = true").unwrap();
+    let args = ["status", "--existing-fleet", "--config", config.path().to_str().unwrap()];
+    let output = run(&Fleet::start(1), &args);
+    assert_eq!(output.status.code(), Some(64), "{output:?}");
+    assert!(stderr(&output).contains("remove new_fleet"), "{output:?}");
+}
+
+#[test]
+fn capital_m_is_explained() {
+    let fleet = Fleet::start(1);
+    for (period, has_note) in [("1M", true), ("1h 30M", true), ("1m", false), ("1Min", false)] {
+        let output = run(&fleet, &["run", "--once-per", period, period, "true"]);
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(stderr(&output).contains("not months"), has_note, "{output:?}");
+    }
+}
+
+#[test]
+fn script_with_windows_line_ends_is_explained() {
+    let fleet = Fleet::start(1);
+    let folder = tempfile::tempdir().unwrap();
+    let script = folder.path().join("my script");
+    for shebang in ["#!/bin/sh", "#!/usr/bin/env sh"] {
+        fs::write(&script, format!("{shebang}\r\ntrue\r\n")).unwrap();
+        fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+        for action in [&["run", "a"][..], &["lead", "a"], &["cron", "a", "@daily"]] {
+            let output = quorumlock(&fleet, action).arg(&script).output().unwrap();
+            assert_eq!(output.status.code(), Some(127), "{output:?}");
+            assert!(stderr(&output).contains("CRLF"), "{output:?}");
+            assert!(!stderr(&output).contains("without a shell"), "{output:?}");
+        }
+    }
+}
+
+#[test]
+fn close_option_of_flock_is_ignored_and_others_get_no_misleading_tip() {
+    let fleet = Fleet::start(1);
+    let output = run(&fleet, &["run", "-o", "job", "printenv", "QUORUMLOCK_NAME"]);
+    assert_eq!(text(&output.stdout), "job\n", "{output:?}");
+
+    let output = run(&fleet, &["run", "-u", "job", "true"]);
+    assert_eq!(output.status.code(), Some(64));
+    assert!(!stderr(&output).contains("-- -u"), "{output:?}");
+}
+
+#[test]
+fn socket_path_with_the_wrong_scheme_is_explained() {
+    let output = Command::new(BINARY).args(["status", "--nodes", "redis:///redis.sock"]).output();
+    assert!(stderr(&output.unwrap()).contains("redis+unix:///"));
+}

@@ -13,7 +13,7 @@ use super::{
     failures::Failures,
     handle::Handle,
     membership::{MAX_MEMBERS, Membership},
-    plan::{INTERVAL, Join, Planner, Status},
+    plan::{INTERVAL, Join, Planner, Share, Status},
     probation::trial,
     term::Term,
 };
@@ -33,8 +33,6 @@ const LONGEST_SUFFIX: &str = "#member-64-of-1024";
 const REACTION_TIME: Duration = Duration::from_secs(4);
 /// Within this time after its drain timeout, a term that is not blocked has ended.
 const CANCELLATION_TIME: Duration = Duration::from_millis(500);
-/// Without this, a replica in a regular crash loop could always be the first to find its predecessor's
-/// locks expired.
 const JOIN_JITTER: Duration = Duration::from_millis(200);
 
 /// A condition that is logged when it begins.
@@ -73,6 +71,8 @@ pub(super) struct Balancer {
     drain_timeout: Duration,
     /// When the replica gives up unless it has joined the members.
     join_by: Moment,
+    /// The pause before the current round.
+    pause: Duration,
     membership: Membership,
     planner: Planner,
     failures: Failures,
@@ -105,6 +105,7 @@ impl Balancer {
             ttl,
             drain_timeout,
             join_by: join_deadline(locker),
+            pause: INTERVAL,
             membership: Membership::new(locker, name, count, ttl),
             planner: Planner::new(orphan_after, drain_timeout),
             failures: Failures::new(orphan_after),
@@ -139,7 +140,7 @@ impl Balancer {
     async fn round(&mut self) -> Result<(), AcquireError> {
         // 1. Check on the running terms.
         self.remove_ended_terms();
-        self.terms.values_mut().for_each(Handle::observe);
+        self.terms.values_mut().for_each(|term| term.observe(self.pause));
         self.warn_of_blocked_terms();
 
         // 2. Become or stay a member.
@@ -170,13 +171,26 @@ impl Balancer {
         self.report();
 
         // 5. Wait for the next round.
-        let mut pause = INTERVAL;
-        if matches!(join, Join::New) {
-            let fraction = f64::from(self.locker.random.percent()) / 100.0;
-            pause = pause.saturating_add(JOIN_JITTER.mul_f64(fraction));
-        }
-        self.locker.background.until_closing(sleep(pause)).await.ok_or(AcquireError::ShutDown)?;
+        self.pause = self.next_pause(join);
+        self.locker
+            .background
+            .until_closing(sleep(self.pause))
+            .await
+            .ok_or(AcquireError::ShutDown)?;
         self.locker.backend.closed().map_or(Ok(()), Err)
+    }
+
+    /// A replica in a crash loop takes its predecessor's partitions if it is the first to find them
+    /// free. The others therefore look more often. The jitter keeps a regular loop from matching the TTL.
+    fn next_pause(&self, join: Join) -> Duration {
+        let random = || f64::from(self.locker.random.percent()) / 100.0;
+        if matches!(join, Join::New) {
+            INTERVAL.saturating_add(JOIN_JITTER.mul_f64(random()))
+        } else if self.membership.probation.applies(self.locker.clock.now()) {
+            INTERVAL.mul_f64(0.25 + random() / 2.0)
+        } else {
+            INTERVAL
+        }
     }
 
     fn remove_ended_terms(&mut self) {
@@ -298,7 +312,7 @@ impl Balancer {
     }
 
     /// Returns this replica's share if it is known, and the free partitions.
-    async fn read(&mut self) -> (Option<usize>, Vec<usize>) {
+    async fn read(&mut self) -> (Option<Share>, Vec<usize>) {
         let partitions = (0..self.count).map(|partition| self.lock_of(partition));
         let locks: Vec<_> = partitions.chain(self.membership.locks()).collect();
         let reads = self.locker.backend.poll_locks(&locks).await;

@@ -11,8 +11,11 @@ use crate::runtime::Moment;
 /// Work that lasts this long has probably made progress, even if it then fails.
 pub(super) const QUICK: Duration = Duration::from_secs(4);
 const MAX_FAILURES: u32 = 3;
-/// After this many pauses without an attempt, the replica may have recovered, and tries once more.
-const MAX_PAUSES: u32 = 3;
+/// The time in which the other replicas adopt an orphan, and try its work.
+const MAX_MARGIN: Duration = Duration::from_secs(10);
+/// If a partition becomes free this long after the latest failure, the replica may have recovered, and
+/// tries once more.
+const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 struct Streak {
     failures: u32,
@@ -27,7 +30,8 @@ pub(super) struct Failures {
 impl Failures {
     /// The others adopt a partition that has been free for `orphan_after`.
     pub(super) fn new(orphan_after: Duration) -> Self {
-        Self { pause: orphan_after.saturating_mul(2), streaks: BTreeMap::new() }
+        let pause = orphan_after.saturating_add(orphan_after.min(MAX_MARGIN));
+        Self { pause, streaks: BTreeMap::new() }
     }
 
     pub(super) fn record_quick_failure(&mut self, partition: usize, now: Moment) {
@@ -42,7 +46,7 @@ impl Failures {
 
     pub(super) fn should_avoid(&self, partition: usize, free_since: Moment, now: Moment) -> bool {
         let Some(streak) = self.streaks.get(&partition) else { return false };
-        let is_recent = now.since(streak.latest) < self.pause.saturating_mul(MAX_PAUSES);
+        let is_recent = free_since.since(streak.latest) < RETRY_AFTER;
         streak.failures >= MAX_FAILURES && is_recent && now.since(free_since) < self.pause
     }
 }

@@ -58,14 +58,14 @@ impl Handle {
     }
 
     /// Records that a round has passed.
-    pub(super) fn observe(&mut self) {
+    pub(super) fn observe(&mut self, elapsed: Duration) {
         let is_stuck = self.activity.is_stuck_since(self.observed);
         self.observed = self.activity.progress();
         self.blocked_for =
-            if is_stuck { self.blocked_for.saturating_add(INTERVAL) } else { Duration::ZERO };
+            if is_stuck { self.blocked_for.saturating_add(elapsed) } else { Duration::ZERO };
 
         if self.stop.is_cancelled() {
-            self.stopping_for = self.stopping_for.saturating_add(INTERVAL);
+            self.stopping_for = self.stopping_for.saturating_add(elapsed);
         }
     }
 

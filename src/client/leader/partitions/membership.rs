@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{
-    plan::share,
+    plan::{Share, share},
     probation::{Member, Probation},
 };
 use crate::{
@@ -150,12 +150,15 @@ impl Membership {
     }
 
     /// Returns `None` while this replica should be a member, but is not listed.
-    pub(super) fn share(&self) -> Option<usize> {
+    pub(super) fn share(&self) -> Option<Share> {
         if self.own.is_none() {
-            return self.is_full().then_some(0);
+            return self.is_full().then_some(Share { counted: 0, of_all: 0 });
         }
-        let rank = self.counted.iter().position(|member| self.is_own(member))?;
-        Some(share(self.count, self.counted.len(), rank))
+        let among = |members: &[Member]| {
+            let rank = members.iter().position(|member| self.is_own(member))?;
+            Some(share(self.count, members.len(), rank))
+        };
+        Some(Share { counted: among(&self.counted)?, of_all: among(&self.members)? })
     }
 
     /// Counts the members that have not shown this replica's count since `time`.

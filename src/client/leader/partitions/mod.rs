@@ -109,14 +109,17 @@ impl Locker {
     /// # Bad replicas
     ///
     /// If a partition's work fails or panics within 4 s, three times in a row, the replica leaves
-    /// that partition to the others for two TTLs. **Slower failures are not detected.** A replica
+    /// that partition to the others for 20 s. **Slower failures are not detected.** A replica
     /// without partitions asks for its share again at growing intervals of up to about five minutes.
-    /// Each time, those partitions stall for about 25 s if it still fails. A partition that fails
-    /// on every replica is retried less often, unless there is only one replica.
+    /// If it still fails, those partitions stall for about 25 s each time, and for about 12 s more
+    /// per further failing replica. A partition that fails on every replica is retried less often,
+    /// unless there is only one replica, so it can take 25 s to resume after an outage.
     ///
-    /// If a replica leaves within a minute of joining, the older replicas count no newcomer for
-    /// 30 s. If that happens again within ten minutes, they log a warning, and a new replica gets its
-    /// share only after 70 s. These times include the default TTL.
+    /// If a replica leaves within a minute of joining, even gracefully, the older replicas count no
+    /// newcomer for 30 s, and may lead most partitions meanwhile. If a later replica also leaves early
+    /// within ten minutes, they log a warning, and a new replica gets its share only after 70 s.
+    ///
+    /// Apart from the 4 s, these times include the default TTL, and grow with a longer one.
     ///
     /// # Uneven shares
     ///

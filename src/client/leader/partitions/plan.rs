@@ -23,6 +23,15 @@ pub(super) fn share(partitions: usize, members: usize, rank: usize) -> usize {
     partitions.saturating_sub(rank).div_ceil(members.max(1))
 }
 
+/// How many partitions a member is entitled to.
+#[derive(Clone, Copy)]
+pub(super) struct Share {
+    /// Among the members that count.
+    pub(super) counted: usize,
+    /// Among all members. Those that do not count still take free partitions.
+    pub(super) of_all: usize,
+}
+
 /// A replica's state at the start of a round.
 #[derive(Clone, Copy)]
 pub(super) struct Status {
@@ -125,9 +134,9 @@ impl Planner {
     }
 
     /// `share` is `None` if the members are unknown. `leading` excludes the terms that are stopping.
-    pub(super) fn plan(&mut self, share: Option<usize>, leading: usize, now: Moment) -> Plan {
+    pub(super) fn plan(&mut self, share: Option<Share>, leading: usize, now: Moment) -> Plan {
         let orphans = self.orphans(now);
-        let Some(share) = share else {
+        let Some(Share { counted: share, of_all }) = share else {
             // Without a share, the replica keeps what it has, and only adopts.
             return Plan { target: leading.saturating_add(orphans), should_rejoin: false };
         };
@@ -135,7 +144,7 @@ impl Planner {
         let available = leading.saturating_add(self.free_since.len());
         self.end_adoptions(share, available);
         self.adopt(share, leading, orphans);
-        let should_rejoin = self.has_been_short(share, leading, available, now);
+        let should_rejoin = self.has_been_short(of_all, leading, available, now);
         Plan { target: share.saturating_add(self.adopted), should_rejoin }
     }
 

@@ -5,7 +5,8 @@
 //! counts fewer members only leads more, so no partition goes without a leader.
 //!
 //! Only the members that join after this replica can be new. A rollout replaces the oldest replicas
-//! first, so it starts no probation.
+//! first, so it starts no probation. A rollback ends several new members, but that is one exit, because
+//! none of them joined after the first had left.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
@@ -36,19 +37,21 @@ pub(super) struct Probation {
     previous: Option<Vec<Member>>,
     /// When each new member was first read.
     new_since: BTreeMap<Member, Moment>,
-    latest_exit: Option<Moment>,
-    has_further_exit: bool,
+    exits: Option<Exits>,
+}
+
+/// A series of early exits.
+#[derive(Clone, Copy)]
+struct Exits {
+    first: Moment,
+    latest: Moment,
+    /// Whether a member has joined after the first exit, and has left too.
+    is_loop: bool,
 }
 
 impl Probation {
     pub(super) fn new(ttl: Duration) -> Self {
-        Self {
-            ttl,
-            previous: None,
-            new_since: BTreeMap::new(),
-            latest_exit: None,
-            has_further_exit: false,
-        }
+        Self { ttl, previous: None, new_since: BTreeMap::new(), exits: None }
     }
 
     /// Records that this replica has joined. If an outage has ended its membership, that has probably
@@ -64,9 +67,9 @@ impl Probation {
 
         let mut new_since = mem::take(&mut self.new_since);
         new_since.retain(|_, since| now.since(*since) < trial(self.ttl));
-        if new_since.keys().any(|member| !members.contains(member)) {
-            self.has_further_exit = self.has_exit_within(AFTER_FURTHER_EXITS, now);
-            self.latest_exit = Some(now);
+        let departed = new_since.iter().filter(|(member, _)| !members.contains(member));
+        if let Some(joined) = departed.map(|(_, since)| *since).max() {
+            self.record_exit(joined, now);
         }
 
         new_since.retain(|member, _| members.contains(member));
@@ -76,17 +79,30 @@ impl Probation {
         self.new_since = new_since;
     }
 
+    fn record_exit(&mut self, joined: Moment, now: Moment) {
+        self.exits = Some(match self.exits_within(AFTER_FURTHER_EXITS, now) {
+            Some(Exits { first, is_loop, .. }) => {
+                Exits { first, latest: now, is_loop: is_loop || joined >= first }
+            }
+            None => Exits { first: now, latest: now, is_loop: false },
+        });
+    }
+
     pub(super) fn counts(&self, member: &Member, now: Moment) -> bool {
-        let applies = self.suspects_crash_loop(now)
-            || self.has_exit_within(AFTER_ONE_EXIT.saturating_add(self.ttl), now);
-        !(applies && self.new_since.contains_key(member))
+        !(self.applies(now) && self.new_since.contains_key(member))
+    }
+
+    /// Whether new members go uncounted.
+    pub(super) fn applies(&self, now: Moment) -> bool {
+        self.suspects_crash_loop(now)
+            || self.exits_within(AFTER_ONE_EXIT.saturating_add(self.ttl), now).is_some()
     }
 
     pub(super) fn suspects_crash_loop(&self, now: Moment) -> bool {
-        self.has_further_exit && self.has_exit_within(AFTER_FURTHER_EXITS, now)
+        self.exits_within(AFTER_FURTHER_EXITS, now).is_some_and(|exits| exits.is_loop)
     }
 
-    fn has_exit_within(&self, span: Duration, now: Moment) -> bool {
-        self.latest_exit.is_some_and(|exit| now.since(exit) < span)
+    fn exits_within(&self, span: Duration, now: Moment) -> Option<Exits> {
+        self.exits.filter(|exits| now.since(exits.latest) < span)
     }
 }

@@ -188,7 +188,7 @@ async fn failing_replica_leaves_its_partitions_to_the_others() {
 
 #[tokio::test(start_paused = true)]
 async fn replica_in_a_crash_loop_gets_no_partitions_and_one_warning() {
-    for (seed, lifetime) in (0..).zip([1, 5, 15].map(SECS)) {
+    for (seed, lifetime) in (0..).zip([1, 5, 7, 15].map(SECS)) {
         let logs = Logs::default();
         let _capture = logs.capture_warnings();
         let group = Group::of(seed, &[healthy(), healthy()]).await;
@@ -276,6 +276,23 @@ async fn early_exits_delay_a_scale_up_only_for_a_while() {
         assert!(waited <= limit, "{exits} exits: {waited:?}");
         assert_eq!(logs.messages().is_empty(), exits < 2);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rollback_is_no_crash_loop() {
+    let logs = Logs::default();
+    let _capture = logs.capture_warnings();
+    let group = Group::of(0, &[healthy(), healthy()]).await;
+    let canaries = [group.start(healthy()).await, group.start(healthy()).await];
+    sleep(SECS(20)).await;
+    for canary in canaries {
+        canary.stop.cancel();
+        sleep(SECS(5)).await;
+    }
+
+    let replica = group.start(healthy()).await;
+    assert!(group.time_until_share(&replica, 4).await <= SECS(30) + MOVE_TIME);
+    assert_eq!(logs.messages(), [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -75,7 +75,8 @@ async fn forward_from_ipv6(port: u16) -> Option<String> {
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
-            let mut server = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+            // The server may still be starting.
+            let Ok(mut server) = TcpStream::connect(("127.0.0.1", port)).await else { continue };
             tokio::spawn(async move { copy_bidirectional(&mut client, &mut server).await });
         }
     });

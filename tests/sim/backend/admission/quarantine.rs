@@ -190,3 +190,21 @@ async fn client_that_joins_at_the_end_of_a_bootstrap_causes_no_quarantine() {
         assert!(first.nodes().iter().all(|node| node.state == NodeState::Voting), "{delay} ms");
     }
 }
+
+/// A driver that spins stops the virtual time, and with it this test.
+#[tokio::test(start_paused = true)]
+async fn clients_of_a_new_fleet_recover_after_all_nodes_restart_empty() {
+    let cluster = SimCluster::new(3);
+    let mut clients = Vec::new();
+    for _ in 0..3 {
+        clients.push(Locker::builder().sim(&cluster).new_fleet().connect().await.unwrap());
+    }
+    let held = clients[0].acquire_fenced("r").await.unwrap();
+
+    (0..3).for_each(|node| cluster.crash(node));
+    sleep(MS(60_000)).await;
+    (0..3).for_each(|node| cluster.restart(node));
+    for client in &clients {
+        assert!(client.acquire_fenced("r").await.unwrap().token() > held.token());
+    }
+}

@@ -75,10 +75,10 @@ impl Fleet {
             let infos = view.nodes.iter().flatten().map(|observed| &observed.info);
             let floor = by_clock(unix_ms, infos).max(view.largest());
             view.bootstrapped = Bootstrapped { ids, floor };
+            // The bootstrap needs no further inspection. This happens only once, because another
+            // verdict would repeat its request, which wakes the drivers without end.
+            view.inspect_after = None;
         }
-
-        // No verdict is waiting for an inspection any more.
-        view.inspect_after = None;
     }
 
     /// Returns the node's observation and marker if it is quarantined with no known loss of locks.

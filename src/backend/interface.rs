@@ -255,6 +255,11 @@ pub(crate) trait Locks: Send + Sync {
 
     /// Like [`JobRecords::poll_jobs`], for locks.
     fn poll_locks<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>>;
+
+    /// Like [`poll_locks`](Self::poll_locks), but may omit the remaining times.
+    fn poll_owners<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>> {
+        self.poll_locks(names)
+    }
 }
 
 /// Accesses job records without the job's lock. A holder uses its [`Lease`] instead.

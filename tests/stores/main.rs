@@ -28,6 +28,7 @@ mod slots;
 mod ordinary;
 mod memory;
 mod polling;
+mod job_writes;
 #[cfg(any(feature = "mysql", feature = "sqlite"))]
 mod sql;
 #[cfg(feature = "sqlite")]

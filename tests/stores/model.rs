@@ -86,6 +86,8 @@ pub(crate) struct State {
     /// The store's clock runs fast by this fraction.
     pub(crate) drift: f64,
     pub(crate) calls: usize,
+    /// The calls that write or delete, including conflicts.
+    pub(crate) writes: usize,
     /// If set, writes take this long each, one at a time.
     pub(crate) write_time: Option<Duration>,
     writer_free_at: Option<Instant>,
@@ -200,6 +202,7 @@ impl Model {
         expected: Option<u64>,
         entry: Option<Entry>,
     ) -> Result<Option<u64>> {
+        self.state().writes += 1;
         let fault = self.begin(Some(key)).await?;
         if let Some(Fault::Late(delay) | Fault::Duplicate(delay)) = fault {
             let (this, key, entry) = (self.clone(), key.to_owned(), entry.clone());

@@ -229,7 +229,7 @@ impl Locker {
         Err(explanation.await)
     }
 
-    pub(super) async fn acquire_with_params<G: Guard>(
+    pub(in crate::client) async fn acquire_with_params<G: Guard>(
         &self,
         name: &str,
         params: &LockParams,

@@ -135,7 +135,9 @@ impl Locker {
     /// they already hold other locks. Duplicate names are ignored. The builder's
     /// [`wait_timeout`](crate::LockerBuilder::wait_timeout) applies to the whole call.
     ///
-    /// This takes at least one round trip per lock, even without contention.
+    /// Once it has the first lock, the call tries all others at once, so free locks take as long as
+    /// two acquisitions. If one is held, it releases those after it, and waits for them in order. A
+    /// lock that it held so briefly can still make another caller's [`try_run`](Self::try_run) skip.
     ///
     /// If the call loses one lock while it waits for another, it releases all of them and starts
     /// over within its wait timeout. Callers that already hold other locks can deadlock until that
@@ -265,6 +267,11 @@ impl Locker {
             let next = self.acquire_or_explain::<G>(name, &params).await;
             held.push(next.map_err(|error| error.waited(began.elapsed()))?);
 
+            // Without a wait, two callers with overlapping sets could both be refused.
+            if let ([_], [_, rest @ ..], false) = (&held[..], names, left.is_zero()) {
+                held.extend(self.take_free_prefix::<G>(rest, defaults).boxed().await);
+            }
+
             // Once the set is complete, extend the locks that have aged during the wait.
             if held.len() == names.len() {
                 let all_but_newest = held.iter().rev().skip(1).map(G::borrow);
@@ -282,6 +289,24 @@ impl Locker {
             }
         }
         Ok(AllGuard { guards: held })
+    }
+
+    /// Tries the locks concurrently, and keeps those before the first failure. The later ones are
+    /// released, so that the caller never waits for a lock while it holds a later one.
+    async fn take_free_prefix<G: Guard>(&self, names: &[String], defaults: LockParams) -> Vec<G> {
+        // A single lock is no quicker to try than to wait for.
+        if names.len() < 2 {
+            return Vec::new();
+        }
+
+        let params = LockParams { wait: Duration::ZERO, ignores_load: true, ..defaults };
+        let names = names.iter().take(self.backend.max_fan_out());
+        let attempts = names.map(|name| self.acquire_with_params::<G>(name, &params));
+        let mut results = join_all(attempts).await.into_iter();
+
+        let prefix = results.by_ref().map_while(Result::ok).collect();
+        join_all(results.flatten().map(|guard| guard.into().release())).await;
+        prefix
     }
 
     /// The error for a recipe that lost one lock while it waited for another.

@@ -11,6 +11,7 @@ use crate::{
         checks::{all_vote, is_idle},
         client::{builder, connect_with},
         eventually,
+        futures::eventually_async,
         timing::{HOUR, LIMIT, SECOND},
     },
 };
@@ -85,4 +86,27 @@ async fn record_is_copied_to_restarted_nodes_or_one_warning_names_the_permission
     let count = || warnings.messages().iter().filter(|text| text.contains("+scan")).count();
     eventually("the warning", LIMIT, || count() > 0);
     assert_eq!(count(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn balancing_reads_no_ttls() {
+    let fleet = Fleet::start(1);
+    let settings = builder().urls(&fleet[0].url()).ttl(LIMIT).max_ttl(LIMIT);
+    let locker = settings.connect().await.unwrap();
+    let (started, mut terms) = tokio::sync::watch::channel(0);
+    let leading = locker.lead_partitions("orders", 100, async |_, _| {
+        started.send_modify(|terms| *terms += 1);
+        std::future::pending().await
+    });
+
+    let one_round = async {
+        terms.wait_for(|terms| *terms == 100).await.unwrap();
+        let (reads, ttl_reads) = (fleet[0].calls("mget"), fleet[0].calls("pttl"));
+        eventually_async("a round", LIMIT, || fleet[0].calls("mget") > reads).await;
+        fleet[0].calls("pttl") - ttl_reads
+    };
+    tokio::select! {
+        error = leading => panic!("{error:?}"),
+        ttl_reads = one_round => assert!(ttl_reads < 100, "{ttl_reads}"),
+    }
 }

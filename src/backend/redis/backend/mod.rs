@@ -387,6 +387,10 @@ impl Locks for RedisBackend {
     fn poll_locks<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>> {
         Box::pin(self.quorum.poll_locks(names, self.node_timeout))
     }
+
+    fn poll_owners<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>> {
+        Box::pin(self.quorum.poll_owners(names, self.node_timeout))
+    }
 }
 
 impl JobRecords for RedisBackend {

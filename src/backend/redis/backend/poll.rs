@@ -52,6 +52,26 @@ impl Quorum {
         read_in_batches(names, BATCH_SIZE, read).await
     }
 
+    /// Saves a `PTTL` call for each lock. A key without a TTL therefore counts as a lock too.
+    pub(crate) async fn poll_owners(
+        &self,
+        names: &[String],
+        limit: Duration,
+    ) -> Vec<Option<PolledLock>> {
+        let key = |name: &String| self.registry.keys().key(RecordKind::Lock, name);
+        let owner = |mut replies: Values| {
+            for (_, remaining) in replies.iter_mut().flatten() {
+                *remaining = Duration::ZERO;
+            }
+            Some(PolledLock { remaining: None, ..polled(self, replies)? })
+        };
+        let read = |names: &[String]| {
+            let read = KeyRead { keys: names.iter().map(key).collect(), with_ttl: false };
+            self.read_keys(read, limit).map(|by_key| Some(by_key?.into_iter().map(owner).collect()))
+        };
+        read_in_batches(names, BATCH_SIZE, read).await
+    }
+
     /// Reads the keys on all nodes, and returns the replies grouped by key, or `None` without a quorum.
     ///
     /// Waits up to `limit` for all nodes. If the replies so far could miss a record that a quorum stores,

@@ -194,6 +194,14 @@ impl Locks for Sharded {
             self.merge(names, join_all(reads).await)
         })
     }
+
+    fn poll_owners<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>> {
+        Box::pin(async move {
+            let groups = self.split(names);
+            let reads = groups.iter().map(|(index, names)| self.at(*index).poll_owners(names));
+            self.merge(names, join_all(reads).await)
+        })
+    }
 }
 
 impl JobRecords for Sharded {

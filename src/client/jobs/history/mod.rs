@@ -163,6 +163,14 @@ impl History {
         if is_already_skipped { Decision::Ignore } else { Decision::Skip }
     }
 
+    pub(crate) fn has_succeeded(&self, at: u64) -> bool {
+        self.success.is_some_and(|done| done.at == at)
+    }
+
+    pub(crate) fn has_planned_retry(&self) -> bool {
+        self.retry.is_some()
+    }
+
     /// Whether the occurrence `at` has succeeded, and its completion record may have expired since.
     ///
     /// That record lasts at least until the success's own `next` time. If it is missing before then,

@@ -10,7 +10,7 @@ use std::{
 use futures::{FutureExt, TryFutureExt, future::join_all};
 use tokio::time::sleep;
 
-use super::{MAX_SLEEP, Run, Scheduler};
+use super::{MAX_SLEEP, Run, Scheduler, standby::has_standbys};
 use crate::{
     backend::{
         interface::{Lease, NewRecord, RecordKind},
@@ -70,6 +70,12 @@ impl Scheduler<'_> {
             metrics::job_ran(name, "lost", took);
             if is_interrupted {
                 self.interrupted.cancel();
+            }
+
+            let Run { guard, occurrence, .. } = run;
+            drop(guard);
+            if let Some(occurrence) = occurrence.filter(|occurrence| has_standbys(*occurrence)) {
+                self.yield_to_standbys(occurrence).boxed().await?;
             }
             return Ok(false);
         };

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use super::{MAX_SLEEP, Run, Scheduler, TakenTrigger};
+use super::{MAX_SLEEP, Run, Scheduler, TakenTrigger, standby::has_standbys};
 use crate::{
     backend::{
         interface::{Lease, RecordKind},
@@ -22,6 +22,7 @@ use crate::{
             job_request::JobRequest,
             schedule::Occurrence,
         },
+        locker::Locker,
     },
     types::{
         AcquireError, LockOptions, millis,
@@ -59,11 +60,20 @@ impl Scheduler<'_> {
         let mut warn_at = None;
         let mut has_warned = false;
         while self.now() < occurrence.next {
-            let options = LockOptions::new().wait_timeout(occurrence.left(self.now()));
+            // After a success, a replica needs the lock only to register, or to serve a request.
+            let is_standby = has_standbys(occurrence)
+                && eligible == Eligible::AnyRun
+                && self.first_seen_at.is_some()
+                && self.unserved_trigger.is_none();
             let acquired = tokio::select! {
                 biased;
                 () = self.stopping.cancelled() => return Err(AcquireError::ShutDown),
-                acquired = locker.acquire_as(self.name, &options) => acquired,
+                () = self.succeeded_elsewhere(occurrence), if is_standby => {
+                    self.last_completed = Some(occurrence.at);
+                    self.last_handled = self.last_handled.max(Some(occurrence.at));
+                    return Ok(None);
+                }
+                acquired = self.acquire(&locker, occurrence, is_standby) => acquired,
             };
             let was_acquired = acquired.is_ok();
             let claimed = match acquired {
@@ -98,6 +108,21 @@ impl Scheduler<'_> {
             delay = delay.saturating_mul(2).min(MAX_SLEEP);
         }
         Ok(None)
+    }
+
+    async fn acquire(
+        &self,
+        locker: &Locker,
+        occurrence: Occurrence,
+        is_standby: bool,
+    ) -> Result<FencedGuard, AcquireError> {
+        if is_standby {
+            if let Some(guard) = self.try_after_each_poll(locker, occurrence).await {
+                return Ok(guard);
+            }
+        }
+        let options = LockOptions::new().wait_timeout(occurrence.left(self.now()));
+        locker.acquire_as(self.name, &options).await
     }
 
     async fn read(&self, lease: &dyn Lease, at: u64) -> Result<Records, AcquireError> {

@@ -1,11 +1,12 @@
 //! Runs each occurrence of a job on one replica.
 //!
-//! 1. When an occurrence is due, or an operator requests a run, every replica queues for the job's lock.
+//! 1. When an occurrence is due, or an operator requests a run, every replica requests the job's lock.
 //! 2. The holder reads the job's records and [decides](claim) whether to start a run.
-//! 3. It [runs the job](attempt) and records the outcome. The others stand by in case it fails.
+//! 3. It [runs the job](attempt) and records the outcome. The others [stand by](standby) in case it fails.
 //!
 //! Throughout, each replica [monitors](monitor) the records for an operator's requests.
 
+mod standby;
 mod claim;
 mod attempt;
 mod monitor;
@@ -83,7 +84,14 @@ impl Locker {
     ///
     /// Each replica reads the records of all its jobs together, every 2 s. For 1,000 idle jobs,
     /// that takes 2 requests per second on each Redis node, 1.5 on PostgreSQL or a store, and 12 on
-    /// etcd. Skipped occurrences are counted by the next replica that acquires the job's lock, up
+    /// etcd.
+    ///
+    /// While an occurrence runs, each other replica tries the lock once per read, and queues for it
+    /// only after a failure or in the last 6 s of the period. **With a period below one minute, all
+    /// replicas queue**, and then take the lock in turn. On a store, the writes for that grow with the
+    /// square of their number.
+    ///
+    /// Skipped occurrences are counted by the next replica that acquires the job's lock, up
     /// to 10,000 at a time.
     ///
     /// # Errors

@@ -117,6 +117,12 @@ impl Monitor {
         polled.wait_for(is_met).await.ok();
     }
 
+    /// Returns whether the first read that starts after this call meets the condition.
+    pub(super) async fn next_read(&self, condition: impl Fn(&Polled) -> bool) -> bool {
+        self.until(|_| true).await;
+        condition(&self.polled.borrow())
+    }
+
     async fn restore_trigger(&self, trigger: JobRequest) {
         let action = if trigger.is_withdrawn() { "cancellation" } else { "start" };
         self.restore(RecordKind::Trigger, trigger, &format!("{action} of a requested run")).await;

@@ -315,7 +315,7 @@ impl Balancer {
     async fn read(&mut self) -> (Option<Share>, Vec<usize>) {
         let partitions = (0..self.count).map(|partition| self.lock_of(partition));
         let locks: Vec<_> = partitions.chain(self.membership.locks()).collect();
-        let reads = self.locker.backend.poll_locks(&locks).await;
+        let reads = self.locker.backend.poll_owners(&locks).await;
         let (partitions, members) = reads.split_at_checked(self.count).unwrap_or_default();
 
         let has_changed = self.membership.update(members, self.locker.clock.now());

@@ -14,7 +14,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    fixture::{left_behind, process},
+    fixture::{left_behind, process, set_round_trip, timed, two_clients},
     support::timing::MS,
 };
 
@@ -247,4 +247,32 @@ async fn invalid_names_are_rejected_before_any_request() {
     assert_eq!(cluster.operations(), before);
     let all = many(64);
     locker.acquire_all(all.iter().chain(&all)).await.unwrap().release().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn ten_free_locks_take_as_long_as_two() {
+    for nodes in [1, 3] {
+        let cluster = SimCluster::new(nodes);
+        let (client, locker) = process(&cluster).await;
+        set_round_trip(&cluster, &client, 20);
+        let (guard, took) = timed(locker.acquire_all((0..10).map(|n| format!("r{n}")))).await;
+        assert_eq!(guard.unwrap().guards().len(), 10);
+        assert_eq!(took.as_millis() / 20, 2, "{took:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_that_waits_holds_only_the_earlier_locks() {
+    let (_cluster, locker, other) = two_clients(3).await;
+    let blocker = other.acquire("c").await.unwrap();
+    let mut all = Box::pin(locker.acquire_all(["a", "b", "c", "d", "e"]));
+    timeout(MS(100), &mut all).await.unwrap_err();
+    for (name, is_free) in [("a", false), ("b", false), ("d", true), ("e", true)] {
+        assert_eq!(other.try_acquire(name).await.is_ok(), is_free, "{name}");
+    }
+
+    drop(blocker);
+    let guard = all.await.unwrap();
+    let names: Vec<_> = guard.guards().iter().map(LockGuard::resource).collect();
+    assert_eq!(names, ["a", "b", "c", "d", "e"]);
 }

@@ -8,6 +8,7 @@ mod removal;
 mod polling;
 mod soak;
 mod jitter;
+mod standbys;
 
 use std::{
     convert::Infallible,

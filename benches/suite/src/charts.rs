@@ -1,17 +1,12 @@
-//! Draws the report's SVG charts. Each function returns `None` if its scenario was not measured.
+//! Draws the report's SVG chart.
 
-use plotters::{
-    coord::Shift,
-    prelude::*,
-    style::text_anchor::{HPos, Pos, VPos},
-};
+use plotters::{coord::Shift, prelude::*};
 
 use crate::{
-    dataset::{Dataset, Metric, OURS, with_unit},
+    dataset::{Dataset, OURS},
     error::Failure,
-    measure::{P50, PAIRS},
-    network, timeline,
-    uncontended::{count, setting},
+    timeline,
+    uncontended::count,
 };
 
 pub type Svg = Result<Option<String>, Failure>;
@@ -42,7 +37,7 @@ fn canvas(
             root.draw(&Text::new(*label, (x + 20, 46), FONT))?;
             x += 44 + 7 * i32::try_from(label.len())?;
         }
-        plot(&root.margin(if legend.is_empty() { 48 } else { 68 }, 8, 8, 20))?;
+        plot(&root.margin(68, 8, 8, 20))?;
         root.present()?;
     }
     Ok(Some(svg))
@@ -52,71 +47,7 @@ fn colour(subject: &str) -> RGBColor {
     if subject == OURS { PRIMARY } else { PEER }
 }
 
-struct Bar {
-    label: String,
-    value: f64,
-    text: String,
-}
-
-/// Draws titled panels of horizontal bars. Each panel has its own scale.
-fn bars(title: &str, mut panels: Vec<(&str, Vec<Bar>)>) -> Svg {
-    const ROW: i32 = 24;
-    const LEFT: i32 = 110;
-    const WIDTH: f64 = 600.0;
-
-    panels.retain(|(_, bars)| !bars.is_empty());
-    if panels.is_empty() {
-        return Ok(None);
-    }
-    let rows: usize = panels.iter().map(|(_, bars)| bars.len() + 2).sum();
-    canvas(title, 44 + rows as u32 * ROW.unsigned_abs(), &[], |area| {
-        let aligned = |side: HPos| TextStyle::from(FONT).pos(Pos::new(side, VPos::Center));
-        let mut y = ROW / 2;
-        for (heading, bars) in &panels {
-            area.draw(&Rectangle::new([(8, y - 12), (832, y + 12)], GREY.mix(0.5).filled()))?;
-            area.draw(&Text::new(*heading, (14, y), aligned(HPos::Left)))?;
-            y += ROW / 4;
-            let max = bars.iter().map(|bar| bar.value).fold(f64::MIN_POSITIVE, f64::max);
-            for bar in bars {
-                y += ROW;
-                let end = LEFT + (bar.value / max * WIDTH) as i32;
-                area.draw(&Text::new(&*bar.label, (LEFT - 8, y), aligned(HPos::Right)))?;
-                area.draw(&Rectangle::new([(LEFT, y - 9), (end, y + 9)], PRIMARY.filled()))?;
-                area.draw(&Text::new(&*bar.text, (end + 8, y), aligned(HPos::Left)))?;
-            }
-            y += 2 * ROW - ROW / 4;
-        }
-        Ok(())
-    })
-}
-
-pub fn quorum(data: &Dataset) -> Svg {
-    let panel = |scenario, row: &dyn Fn(usize) -> String, metric: Metric, scale: f64, unit| {
-        let bar = |nodes| {
-            let value = data.median(scenario, &row(nodes), metric, OURS)? * scale;
-            Some(Bar { label: count(nodes, "node"), value, text: with_unit(value, unit) })
-        };
-        network::NODES.into_iter().filter_map(bar).collect()
-    };
-    bars(
-        "quorumlock on one node and on a quorum",
-        vec![
-            (
-                "Time to acquire and release, with a 1 ms round trip (lower is better)",
-                panel(network::NAME, &|nodes| setting(nodes, 1), P50, 1e-3, "ms"),
-            ),
-            (
-                "Locks per second with 64 tasks; all nodes share the client's cores (higher is better)",
-                panel(network::NAME, &|nodes| setting(nodes, 64), PAIRS, 1.0, ""),
-            ),
-            (
-                "Longest outage if a node is down for 3 s and restarts empty (lower is better)",
-                panel(timeline::NAME, &|nodes| count(nodes, "node"), timeline::GAP, 1.0, "s"),
-            ),
-        ],
-    )
-}
-
+/// Returns `None` if the scenario was not measured.
 pub fn timeline(data: &Dataset) -> Svg {
     use timeline::{BUCKET, CELLS, END, GAP, KILL, NAME, PERIOD, QUARANTINE, RATE, RESTART};
 

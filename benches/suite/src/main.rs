@@ -33,25 +33,20 @@ mod latency;
 mod locker;
 mod machine;
 mod measure;
-mod memory;
 mod network;
-mod overload;
 mod plan;
 mod postgres;
 mod previous;
-mod profile;
 mod quiet;
 mod renewals;
 mod report;
 mod results;
-mod second_round;
+mod round_trips;
 mod sharding;
-mod shared;
 mod stores;
 mod targets;
 mod timeline;
 mod uncontended;
-mod wide_area;
 
 use dataset::Dataset;
 use error::Failure;
@@ -68,21 +63,16 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     (faults::NAME, faults::run),
     (uncontended::NAME, uncontended::run),
     (latency::NAME, latency::run),
+    (round_trips::NAME, round_trips::run),
     (counts::NAME, counts::run),
-    (second_round::NAME, second_round::run),
-    (memory::NAME, memory::run),
-    (overload::NAME, overload::run),
     (timeline::NAME, timeline::run),
-    (profile::NAME, profile::run),
     (deployments::NAME, deployments::run),
     (sharding::NAME, sharding::run),
     (eviction::NAME, eviction::run),
     (failing::NAME, failing::run),
     (contention::NAME, contention::run),
-    (shared::NAME, shared::run),
     (renewals::NAME, renewals::run),
     (held_locks::NAME, held_locks::run),
-    (wide_area::NAME, wide_area::run),
     (postgres::NAME, postgres::run),
     (stores::NAME, stores::run),
     #[cfg(feature = "etcd")]
@@ -100,10 +90,8 @@ fn main() -> ExitCode {
         [child::ARGUMENT, held_locks::client::MODE, ref rest @ ..] => held_locks::client::run(rest),
         [child::ARGUMENT, "trial", ref rest @ ..] => faults::child_trial(rest),
         [child::ARGUMENT, "version"] => println!("{}", machine::locked("quorumlock")),
-        [child::ARGUMENT, "permits", ref rest @ ..] => shared::child_permits(rest),
         [child::ARGUMENT, "hold", ref rest @ ..] => renewals::child_holds(rest),
         [child::ARGUMENT, "wait", ref rest @ ..] => renewals::child_waits(rest),
-        [child::ARGUMENT, "overload", ref rest @ ..] => overload::child(rest),
         _ => match Arguments::parse(&arguments).map(Arguments::run) {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
@@ -157,7 +145,7 @@ impl Arguments {
             return Err("--update with --quick or --smoke requires --out".to_owned());
         }
         if parsed.scenarios.is_empty() && !parsed.is_update {
-            parsed.scenarios.extend(SCENARIOS.iter().filter(|(name, _)| *name != profile::NAME));
+            parsed.scenarios.extend(SCENARIOS);
         }
         Ok(parsed)
     }
@@ -201,10 +189,8 @@ impl Arguments {
         for figure in runs.iter().flat_map(|run| &run.figures) {
             data.append(figure.clone());
         }
-        for scenario in [network::NAME, faults::NAME, uncontended::NAME, counts::NAME] {
-            if let Some(table) = report::table(&data, scenario) {
-                println!("\n{table}\n");
-            }
+        for table in report::all_tables(&data) {
+            println!("\n{table}\n");
         }
         for line in targets::check(&data) {
             println!("{line}");

@@ -90,10 +90,6 @@ impl Seen {
         self.rate
     }
 
-    pub fn client_cpu(&self) -> f64 {
-        self.client_cpu
-    }
-
     pub fn succeeded(&self) -> f64 {
         self.good
     }

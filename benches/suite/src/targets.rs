@@ -10,7 +10,7 @@ use crate::{
     deployments, held_locks, latency,
     locker::Kind,
     measure::{CLIENT_CPU, PAIRS, SERVER_CPU},
-    network, overload, postgres, renewals, sharding, shared, stores,
+    network, postgres, renewals, sharding, stores,
     uncontended::{self, LOADS, setting},
 };
 
@@ -39,7 +39,7 @@ pub fn check(data: &Dataset) -> Vec<String> {
 }
 
 /// Describes each workload whose CPU time or instructions are 10% above the previous release's.
-pub fn regressions(data: &Dataset) -> Vec<String> {
+fn regressions(data: &Dataset) -> Vec<String> {
     let mut rows = Vec::new();
     for scenario in [network::NAME, uncontended::NAME, counts::NAME] {
         for row in data.settings(scenario) {
@@ -95,18 +95,6 @@ fn relative(data: &Dataset) -> Vec<String> {
         let target = format!("sharding, commands per pair, {large} / {small}");
         lines.push(AtMost(1.5).verdict(&target, on_large / on_small, ""));
     }
-    for nodes in overload::NODES {
-        let memory = |tasks: usize| {
-            data.median(overload::NAME, &setting(nodes, tasks), overload::MEMORY, OURS)
-        };
-        if let Some((full, half)) = memory(overload::MAX_TASKS).zip(memory(overload::MAX_TASKS / 2))
-        {
-            let row = setting(nodes, overload::MAX_TASKS);
-            let target = format!("overload, {row}, memory per task relative to half the tasks");
-            // Linear growth gives 1 and quadratic growth 2.
-            lines.push(AtMost(1.25).verdict(&target, full / half, ""));
-        }
-    }
     lines
 }
 
@@ -131,10 +119,6 @@ fn absolute(data: &Dataset) -> Vec<String> {
     ] {
         add(counts::NAME, row.name, INSTRUCTIONS, AtMost(max));
     }
-    for row in overload::NODES.map(|nodes| setting(nodes, overload::MAX_TASKS)) {
-        add(overload::NAME, &row, overload::OF_PEAK, AtLeast(80.0));
-        add(overload::NAME, &row, renewals::LOST, AtMost(0.0));
-    }
     for masters in sharding::MASTERS {
         let max = (masters.div_ceil(2) + sharding::SHARDS + 6) as f64;
         add(sharding::NAME, &sharding::setting(masters), sharding::CONNECTIONS, AtMost(max));
@@ -147,11 +131,5 @@ fn absolute(data: &Dataset) -> Vec<String> {
         add(held_locks::NAME, backend.name(), held_locks::GRANTED, AtLeast(5_000.0));
         add(held_locks::NAME, backend.name(), renewals::LOST, AtMost(0.0));
     }
-    for row in shared::CELLS.map(shared::setting) {
-        add(shared::NAME, &row, shared::UTILIZATION, AtLeast(90.0));
-        add(shared::NAME, &row, shared::COMMANDS, AtMost(12.0));
-        add(shared::NAME, &row, shared::UNRELATED_FAILURES, AtMost(0.0));
-    }
-    add(shared::NAME, shared::WRITERS, shared::LONGEST_WAIT, AtMost(1_500.0));
     lines
 }

@@ -28,7 +28,7 @@ use crate::{
     dataset::{Dataset, Metric},
     locker::Kind,
     plan::Plan,
-    previous, second_round,
+    previous,
     support::process::find_on_path,
 };
 
@@ -42,6 +42,7 @@ mod row;
 mod server;
 
 pub const NAME: &str = "counts";
+pub const SECOND_ROUNDS: Metric = Metric::new("acquisitions with a second round", "%");
 pub const INSTRUCTIONS: Metric = Metric::new("thousands of instructions per pair", "");
 
 pub const SERVER_SINGLE: Row = Row::server("server, 1 task", Single, 1);
@@ -93,7 +94,7 @@ pub fn run(plan: Plan, data: &mut Dataset) {
         let count = count.into_inner().expect("a count");
         data.add(NAME, row.name, INSTRUCTIONS, kind, count.instructions_per_pair / 1e3);
         if kind == Kind::Ours && row.is_quorum() {
-            data.add(NAME, row.name, second_round::SHARE, kind, 100.0 * count.raised_share);
+            data.add(NAME, row.name, SECOND_ROUNDS, kind, 100.0 * count.raised_share);
         }
     }
     println!("wrote callgrind's profiles to {}", directory.display());

@@ -1,4 +1,4 @@
-//! Generates `benchmarks.md` and its charts, omitting the parts that were not measured.
+//! Generates `benchmarks.md` and its chart, omitting the parts that were not measured.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,19 +8,19 @@ use std::{
 };
 
 use crate::{
-    charts::{self, Svg},
+    charts,
     dataset::Dataset,
     error::Failure,
-    locker::Kind,
     network,
     results::{FILE, Run},
-    targets,
 };
 
+mod backends;
 mod faults;
 mod quorum;
 mod tables;
 
+const CHART: &str = "benchmarks-timeline.svg";
 const HEAD: &str = "\
 # Benchmarks
 
@@ -32,49 +32,40 @@ A *pair* is one acquisition and release, with one `.await` in between. Unless st
 Clients and servers share [one machine](#method), so ratios are more meaningful than absolute figures. A column headed *× name* divides quorumlock's result by that alternative's.
 Figures are medians. Ratios and the first table add the range over all rounds, and show only that range if it is more than twofold.";
 
-/// Returns the table of one scenario, without its description.
-pub fn table(data: &Dataset, scenario: &str) -> Option<String> {
-    if scenario == crate::faults::NAME {
-        faults::table(data)
-    } else {
-        tables::table(data, scenario)
-    }
+/// Returns every table that was measured, including those that the page omits.
+pub fn all_tables(data: &Dataset) -> Vec<String> {
+    let tables = tables::PUBLISHED.iter().chain(tables::PRINTED).map(|table| table.render(data));
+    tables.chain([faults::table(data)]).flatten().collect()
 }
 
 pub fn write(data: &Dataset, runs: &[Run], out: &Path) -> Result<(), Failure> {
-    let chart = |name: &str, description: &str, svg: Svg| -> Result<Option<String>, Failure> {
-        let Some(svg) = svg? else { return Ok(None) };
-        let file = format!("benchmarks-{name}.svg");
-        fs::write(out.join(&file), svg)?;
-        Ok(Some(format!("![{description}]({file})")))
-    };
-    let mut blocks = vec![HEAD.to_owned()];
-    let mut section = |title: &str, parts: &[Option<String>]| {
-        if parts.iter().any(Option::is_some) {
-            blocks.push(format!("## {title}"));
-            blocks.extend(parts.iter().flatten().cloned());
-        }
-    };
+    let timeline =
+        charts::timeline(data)?.map(|svg| fs::write(out.join(CHART), svg)).transpose()?;
+    let timeline = timeline.map(|()| format!("![Acquisitions during a node restart]({CHART})"));
+
     let comparison = quorum::table(data);
-    let timeline = chart("timeline", "Acquisitions during a node restart", charts::timeline(data))?;
-    section(
-        "One node against a quorum",
-        &[
-            comparison.as_ref().map(|_| quorum::ABOUT.to_owned()),
-            comparison,
-            chart(
-                "quorum",
-                "Latency, throughput and outage by number of nodes",
-                charts::quorum(data),
-            )?,
-            timeline.as_ref().map(|_| quorum::OUTAGE.to_owned()),
-            timeline,
-        ],
-    );
-    section("Faults", &[faults::section(data)]);
-    section("Results by scenario", &tables::all(data));
-    section("Method", &[Some(method(data, runs))]);
+    let one_or_more = [
+        comparison.as_ref().map(|_| quorum::ABOUT.to_owned()),
+        comparison,
+        timeline.as_ref().map(|_| quorum::OUTAGE.to_owned()),
+        timeline,
+    ];
+
+    let mut blocks = vec![
+        Some(HEAD.to_owned()),
+        section("One node against a quorum", &one_or_more),
+        section("Faults", &[faults::section(data)]),
+    ];
+    blocks.extend(tables::PUBLISHED.iter().map(|table| table.render(data)));
+    blocks.push(section("Other deployments and backends", &backends::section(data)));
+    blocks.push(section("Method", &[Some(method(data, runs))]));
+    let blocks: Vec<_> = blocks.into_iter().flatten().collect();
     Ok(fs::write(out.join("benchmarks.md"), blocks.join("\n\n") + "\n")?)
+}
+
+fn section(title: &str, parts: &[Option<String>]) -> Option<String> {
+    let parts: Vec<&str> = parts.iter().flatten().map(String::as_str).collect();
+    (!parts.is_empty()).then(|| format!("## {title}\n\n{}", parts.join("\n\n")))
 }
 
 fn method(data: &Dataset, runs: &[Run]) -> String {
@@ -89,8 +80,8 @@ fn method(data: &Dataset, runs: &[Run]) -> String {
     let mut text = format!(
         "`benches/run` took {minutes:.0} minutes, in Cargo's default release profile. Except for \
          contending clients, it uses a multi-threaded runtime. Results are medians of alternating \
-         rounds, which `{FILE}` lists; `counts`, `timeline`, `memory`, `shared`, `held-locks` and \
-         `renewals` have one round per run."
+         rounds, which `{FILE}` lists; `timeline` has one round per run. The command prints \
+         further tables, including instruction counts and a comparison with the previous release."
     );
     if !repeated.is_empty() {
         let names = Vec::from_iter(repeated).join(", ");
@@ -107,12 +98,6 @@ fn method(data: &Dataset, runs: &[Run]) -> String {
     let errors = data.of(network::NAME).filter(|figure| figure.metric == network::ERROR.name);
     if let Some(error) = errors.map(|figure| figure.spread().high).reduce(f64::max) {
         write!(text, " The largest error of a calibrated round trip was {error:.1}%.").ok();
-    }
-    if data.figures.iter().any(|figure| figure.subject == Kind::Previous.name()) {
-        let rows = targets::regressions(data);
-        let rows = if rows.is_empty() { "none".to_owned() } else { rows.join("; ") };
-        write!(text, " Workloads that cost 10% more CPU than in the previous release: {rows}.")
-            .ok();
     }
     format!("{text}\n\nAll scenarios ran on a {}", runs[0].environment)
 }

@@ -1,4 +1,4 @@
-//! The report's tables, one per scenario.
+//! The report's tables.
 
 use self::Column::{Named, Of, Ours, OwnRatio, Ratio};
 use crate::{
@@ -6,12 +6,14 @@ use crate::{
     contention::{self, ACQUISITIONS, WAIT_P99},
     counts::{self, INSTRUCTIONS},
     dataset::{Dataset, ETCD_SERVICE, Metric, OURS, with_unit},
-    deployments, eviction, failing, held_locks, latency,
+    deployments, failing, held_locks, latency,
     locker::Kind,
-    measure::{FAILED, P50, PAIRS, SERVER_CPU},
-    memory, network, overload,
+    measure::{P50, PAIRS, SERVER_CPU},
+    network,
     postgres::{self, ADVISORY, HANDOFFS},
-    profile, renewals, second_round, sharding, shared, stores, uncontended, wide_area,
+    renewals,
+    round_trips::{self, ROUND_TRIPS},
+    sharding, stores, uncontended,
 };
 
 const RSLOCK: &str = Kind::Rslock.name();
@@ -20,10 +22,10 @@ const ACQUIRE: &str = Kind::Acquire.name();
 const DROPPED: &str = Kind::Dropped.name();
 const ON_RUNTIME: &str = Kind::OnRuntime.name();
 
-struct Table {
-    scenario: &'static str,
+pub struct Table {
+    scenarios: &'static [&'static str],
     title: &'static str,
-    about: &'static [&'static str],
+    about: &'static str,
     columns: &'static [Column],
 }
 
@@ -41,7 +43,6 @@ enum Column {
 
 const RUN_VERSUS_RSLOCK: Column = Ratio("`run` × rslock", PAIRS, OURS, RSLOCK);
 const ACQUIRE_VERSUS_RSLOCK: Column = Ratio("`acquire` × rslock", PAIRS, ACQUIRE, RSLOCK);
-const VERSUS_PREVIOUS: Column = Ratio("`run` × previous release", PAIRS, OURS, PREVIOUS);
 
 const CONTENTION: &[Column] = &[
     Ours(ACQUISITIONS),
@@ -50,63 +51,51 @@ const CONTENTION: &[Column] = &[
     Of(WAIT_P99, RSLOCK),
 ];
 
-const TABLES: &[Table] = &[
+/// The tables of `benchmarks.md`.
+pub const PUBLISHED: &[Table] = &[
     Table {
-        scenario: network::NAME,
+        scenarios: &[network::NAME],
         title: "On a network",
-        about: &[
-            "a delay proxy gives each node a round trip of 1 ms, unless stated. The ratios compare \
+        about: "a delay proxy gives each node a round trip of 1 ms, unless stated. The ratios compare \
              pairs per second. Two columns compare equal work: `acquire` with rslock, and `run` with \
              rslock plus the `INCR` that a user would add for a token. Such a counter is not safe on \
              a quorum, because one node holds it and can lose it. \
              [`release_in_background`](guide.md#latency-sensitive-handlers) does not await its \
              release, whereas rslock does. quorumlock waits for the nearest majority, and rslock \
              for every node.",
-        ],
         columns: &[
             RUN_VERSUS_RSLOCK,
             ACQUIRE_VERSUS_RSLOCK,
             Ratio("`run` × rslock with `INCR`", PAIRS, OURS, Kind::Counted.name()),
             Ratio("`release_in_background` × rslock", PAIRS, DROPPED, RSLOCK),
-            VERSUS_PREVIOUS,
         ],
     },
     Table {
-        scenario: network::NAME,
-        title: "Contention on a network",
-        about: &[
-            "separate processes call `acquire`, hold the lock for 1 ms, and request it again. A \
-             release hands the lock to the next waiter, whereas rslock's waiters retry after a \
-             random delay.",
+        scenarios: &[failing::NAME],
+        title: "Node failures",
+        about: "pair latency with a 1 ms round trip, after the failure has been detected. A slow node has 20 ms. A node that is down no longer competes for the cores.",
+        columns: &[
+            Ours(P50),
+            OwnRatio(failing::P50_OVER_HEALTHY),
+            Of(P50, RSLOCK),
+            Of(P50, Kind::Distributed.name()),
         ],
+    },
+    Table {
+        scenarios: &[network::NAME, contention::NAME],
+        title: "Contention",
+        about: "each contender calls `acquire`, holds the lock for 1 ms, and requests it again. The first \
+             three rows have separate processes and a round trip of 1 ms. The others use five nodes on \
+             loopback. A release hands the lock to the next waiter, whereas rslock's waiters retry after \
+             a random delay. Waits are cut off when the run ends, which understates starvation.",
         columns: CONTENTION,
     },
     Table {
-        scenario: uncontended::NAME,
-        title: "Many tasks on loopback",
-        about: &[
-            "without network delay, a pair measures CPU time. The tasks are spread evenly over the clients. Ratios compare pairs per second \
-             or server CPU per pair, for which lower is better. On a quorum, a round ends before its \
-             token counters expire, so it excludes that CPU time, unlike [`counts`](#instruction-counts).",
-        ],
-        columns: &[
-            Ours(PAIRS),
-            RUN_VERSUS_RSLOCK,
-            ACQUIRE_VERSUS_RSLOCK,
-            VERSUS_PREVIOUS,
-            Ours(SERVER_CPU),
-            Ratio("server CPU, `run` × rslock", SERVER_CPU, OURS, RSLOCK),
-            Ratio("server CPU, `acquire` × rslock", SERVER_CPU, ACQUIRE, RSLOCK),
-        ],
-    },
-    Table {
-        scenario: latency::NAME,
+        scenarios: &[latency::NAME],
         title: "One task on loopback",
-        about: &[
-            "the ratios compare pairs per second. By default, requests pass through quorumlock's \
+        about: "the ratios compare pairs per second. By default, requests pass through quorumlock's \
              I/O thread, which keeps renewing locks while the application's runtime is blocked. \
              `runtime(handle)` avoids that thread switch.",
-        ],
         columns: &[
             Ours(P50),
             RUN_VERSUS_RSLOCK,
@@ -116,74 +105,60 @@ const TABLES: &[Table] = &[
         ],
     },
     Table {
-        scenario: counts::NAME,
+        scenarios: &[round_trips::NAME],
+        title: "Round trips per call",
+        about: "free locks on one Redis server, timed with a round trip of 40 ms. The figures exclude \
+             the TCP handshake and, unless stated, the release. A new client inspects the server \
+             before its first lock, so keep one client per process.",
+        columns: &[Named("quorumlock", ROUND_TRIPS, OURS), Named("rslock", ROUND_TRIPS, RSLOCK)],
+    },
+];
+
+/// The tables that a run only prints.
+pub const PRINTED: &[Table] = &[
+    Table {
+        scenarios: &[network::NAME, uncontended::NAME],
+        title: "The previous release",
+        about: "pairs per second on the network, and then on loopback.",
+        columns: &[Ratio("`run` × previous release", PAIRS, OURS, PREVIOUS)],
+    },
+    Table {
+        scenarios: &[uncontended::NAME],
+        title: "Many tasks on loopback",
+        about: "without network delay, a pair measures CPU time. The tasks are spread evenly over the clients. Ratios compare pairs per second \
+             or server CPU per pair, for which lower is better. On a quorum, a round ends before its \
+             token counters expire, so it excludes that CPU time, unlike `counts`.",
+        columns: &[
+            Ours(PAIRS),
+            RUN_VERSUS_RSLOCK,
+            ACQUIRE_VERSUS_RSLOCK,
+            Ours(SERVER_CPU),
+            Ratio("server CPU, `run` × rslock", SERVER_CPU, OURS, RSLOCK),
+            Ratio("server CPU, `acquire` × rslock", SERVER_CPU, ACQUIRE, RSLOCK),
+        ],
+    },
+    Table {
+        scenarios: &[counts::NAME],
         title: "Instruction counts",
-        about: &[
-            "thousands of user-space instructions per pair, counted by callgrind with default \
+        about: "thousands of user-space instructions per pair, counted by callgrind with default \
              settings and, unless stated, one Redis server. The counts exclude startup, connection \
              and the kernel. Clients and servers take turns, so batch sizes and counts do not \
              depend on the machine's load. rslock pipelines the commands of concurrent tasks.\n\n\
              With three nodes, the server's count is for one node, and includes the expiry of token \
              counters. Each node receives the clients' batches in its own reproducible order, which \
-             causes [second rounds](#second-round-of-fenced-acquisitions). These clients use \
+             causes second rounds. These clients use \
              `runtime(handle)` instead of an I/O thread.",
-        ],
         columns: &[
             Named("`run`", INSTRUCTIONS, OURS),
             Named("previous release", INSTRUCTIONS, PREVIOUS),
             Named("rslock", INSTRUCTIONS, RSLOCK),
-            Ours(second_round::SHARE),
+            Ours(counts::SECOND_ROUNDS),
         ],
     },
     Table {
-        scenario: second_round::NAME,
-        title: "Second round of fenced acquisitions",
-        about: &[
-            "a simulation in which each client locks new names without pausing, and each message \
-             takes 1 to 3 ms. Nodes that receive the clients' requests in different orders can \
-             propose different tokens, and agreeing on one then takes a second round trip. The \
-             ratio compares the time to acquire with that of unfenced locks, which never need it.",
-        ],
-        columns: &[
-            Ours(second_round::SHARE),
-            Ours(second_round::MEAN),
-            Ratio("× unfenced", second_round::MEAN, OURS, ACQUIRE),
-        ],
-    },
-    Table {
-        scenario: memory::NAME,
-        title: "Server memory",
-        about: &[
-            "one server's `used_memory`, with names of 14 bytes. The first figure is its growth per \
-             fenced lock that was just acquired. The others are totals around the given number of \
-             `run` calls at full speed. Unlike a quorum, a single server creates no token \
-             counters for uncontended locks.",
-        ],
-        columns: &[
-            Ours(memory::HELD),
-            Ours(memory::AT_START),
-            Ours(memory::AT_END),
-            Ours(memory::SETTLED),
-            Ours(memory::KEYS),
-            Ours(SERVER_CPU),
-        ],
-    },
-    Table {
-        scenario: overload::NAME,
-        title: "Overload",
-        about: &["the client also holds and renews 100 locks with a 3 s TTL."],
-        columns: &[
-            Ours(PAIRS),
-            Ours(overload::OF_PEAK),
-            Ours(FAILED),
-            Ours(overload::MEMORY),
-            Ours(renewals::LOST),
-        ],
-    },
-    Table {
-        scenario: renewals::NAME,
+        scenarios: &[renewals::NAME],
         title: "Renewal and client memory",
-        about: &["`acquire` on five nodes. CPU use is a percentage of one core."],
+        about: "`acquire` on five nodes. CPU use is a percentage of one core.",
         columns: &[
             Ours(renewals::CLIENT),
             Ours(renewals::MEMORY),
@@ -192,14 +167,12 @@ const TABLES: &[Table] = &[
         ],
     },
     Table {
-        scenario: held_locks::NAME,
+        scenarios: &[held_locks::NAME],
         title: "Many held locks",
-        about: &[
-            "one client with default settings tries to acquire 10,000 locks within 30 s from 64 \
+        about: "one client with default settings tries to acquire 10,000 locks within 30 s from 64 \
              tasks, and then holds them for a minute. Each `fsync` and `fdatasync` takes 10 ms \
              longer, to imitate network storage. The delay comes from a preloaded library or, for \
              etcd, from `strace`.",
-        ],
         columns: &[
             Ours(held_locks::GRANTED),
             Ours(held_locks::LAST_GRANT),
@@ -208,54 +181,13 @@ const TABLES: &[Table] = &[
         ],
     },
     Table {
-        scenario: failing::NAME,
-        title: "Node failures",
-        about: &[
-            "pair latency with a 1 ms round trip, after the failure has been detected. A slow node has 20 ms. A node that is down no longer competes for the cores.",
-        ],
-        columns: &[
-            Ours(P50),
-            OwnRatio(failing::P50_OVER_HEALTHY),
-            Of(P50, RSLOCK),
-            Of(P50, Kind::Distributed.name()),
-        ],
-    },
-    Table {
-        scenario: contention::NAME,
-        title: "Contended lock",
-        about: &[
-            "each contender calls `acquire` for the same lock on five nodes, holds it for 1 ms, then requests it \
-             again. Waits are cut off when the run ends, which understates starvation.",
-        ],
-        columns: CONTENTION,
-    },
-    Table {
-        scenario: shared::NAME,
-        title: "Semaphores and read/write locks",
-        about: &["100 ms holds on three nodes. One command can carry a batch of operations."],
-        columns: &[
-            Ours(shared::UTILIZATION),
-            Ours(shared::LONGEST_WAIT),
-            Ours(shared::COMMANDS),
-            Ours(shared::UNRELATED_FAILURES),
-        ],
-    },
-    Table {
-        scenario: deployments::NAME,
-        title: "Sentinel and Cluster",
-        about: &["uncontended locks. The standalone node has the same number of replicas."],
-        columns: &[Ours(P50), Ours(PAIRS), Ratio("× standalone", PAIRS, OURS, deployments::PLAIN)],
-    },
-    Table {
-        scenario: sharding::NAME,
+        scenarios: &[sharding::NAME],
         title: "Cluster sharding",
-        about: &[
-            "`run` in one task, with [`shards=9`](backends/sentinel-cluster.md#sharding) and with a plain \
+        about: "`run` in one task, with `shards=9` and with a plain \
              Cluster URL. Each master has a replica. Commands and their time are the sums of \
              `INFO commandstats` on all servers. CPU time also includes networking, replication and \
              gossip. Up to 60 servers share their cores with the client, so the busiest one's CPU \
              time is a better guide to capacity than the rate.",
-        ],
         columns: &[
             Ours(sharding::COMMANDS),
             Named("commands with a plain URL", sharding::COMMANDS, sharding::UNSHARDED),
@@ -268,27 +200,16 @@ const TABLES: &[Table] = &[
         ],
     },
     Table {
-        scenario: eviction::NAME,
-        title: "Eviction",
-        about: &[
-            "`run` on one server that can evict, and therefore [mirrors](design.md#eviction) every \
-             lock.",
-        ],
-        columns: &[Ours(PAIRS), Ratio("× `noeviction`", PAIRS, OURS, deployments::PLAIN)],
-    },
-    Table {
-        scenario: postgres::NAME,
+        scenarios: &[postgres::NAME],
         title: "PostgreSQL",
-        about: &[
-            "one server with `fsync` on. The conditional `UPDATE` is a prepared statement on a \
+        about: "one server with `fsync` on. The conditional `UPDATE` is a prepared statement on a \
              lease table, retried every 2 ms. It and the advisory lock reuse one name per task. With 64 tasks, \
              the `UPDATE` has 64 connections and quorumlock has one client with up to four. The contended lock is held for 1 ms, and a \
              *hand-off* is an acquisition by a client other than the previous holder.\n\n\
              quorumlock flushes once per pair and the `UPDATE` twice, but quorumlock also \
              checks the queue and the quarantine, and sends unprepared statements so that a \
              frozen client holds no row lock. The ratio therefore depends on the storage, which \
-             the second row slows down with `commit_delay`. [Choosing a backend](backends/README.md#alternatives) says when to prefer an advisory lock.",
-        ],
+             the second row slows down with `commit_delay`.",
         columns: &[
             Ours(PAIRS),
             Ratio("`run` × `UPDATE`", PAIRS, OURS, UPDATE),
@@ -301,14 +222,12 @@ const TABLES: &[Table] = &[
         ],
     },
     Table {
-        scenario: stores::NAME,
+        scenarios: &[stores::NAME],
         title: "Memory, SQLite and MySQL",
-        about: &[
-            "durable commits and, unless stated, one task. The conditional `UPDATE` is a prepared \
+        about: "durable commits and, unless stated, one task. The conditional `UPDATE` is a prepared \
              statement on a lease table, with one name and one connection per task. With 64 tasks, \
              it therefore has 64 connections, and quorumlock has one client with up to 17.\n\n\
              With one task, both commit twice per pair. quorumlock also reads the lock and its queue if the name is reused.",
-        ],
         columns: &[
             Ours(PAIRS),
             Ratio("`run` × `UPDATE`", PAIRS, OURS, UPDATE),
@@ -316,11 +235,9 @@ const TABLES: &[Table] = &[
         ],
     },
     Table {
-        scenario: "etcd",
+        scenarios: &["etcd"],
         title: "etcd",
-        about: &[
-            "three members. The lock service reuses its lease. Contenders call `acquire` and hold for 1 ms.",
-        ],
+        about: "three members. The lock service reuses its lease. Contenders call `acquire` and hold for 1 ms.",
         columns: &[
             Ours(PAIRS),
             Ratio("× lock service", PAIRS, OURS, ETCD_SERVICE),
@@ -328,70 +245,35 @@ const TABLES: &[Table] = &[
             Ratio("× lock service", ACQUISITIONS, OURS, ETCD_SERVICE),
         ],
     },
-    Table {
-        scenario: wide_area::NAME,
-        title: "Multi-region latency",
-        about: &[
-            "a simulation of `acquire`, with one node and a share of the clients in each region. Up to ten \
-             clients contend for each lock and hold it for 20 ms. Round-trip times are from ",
-            wide_area::SOURCE,
-            ".",
-        ],
-        columns: &[Ours(wide_area::WAIT_P50), Ours(wide_area::WAIT_P99)],
-    },
-    Table {
-        scenario: profile::NAME,
-        title: "Client CPU profile",
-        about: &["one task and one node."],
-        columns: &[
-            Ours(profile::TIME),
-            Of(profile::TIME, ACQUIRE),
-            Of(profile::TIME, ON_RUNTIME),
-            Of(profile::TIME, RSLOCK),
-        ],
-    },
 ];
 
-pub fn all(data: &Dataset) -> Vec<Option<String>> {
-    TABLES.iter().map(|table| table.render(data)).collect()
-}
-
-/// Returns the table of one scenario, without its description.
-pub fn table(data: &Dataset, scenario: &str) -> Option<String> {
-    TABLES.iter().find(|table| table.scenario == scenario)?.rows(data)
-}
-
 impl Table {
-    fn render(&self, data: &Dataset) -> Option<String> {
-        let Self { scenario, title, about, .. } = self;
+    /// Returns the heading, the description and the rows, or `None` if nothing was measured.
+    pub fn render(&self, data: &Dataset) -> Option<String> {
+        let Self { scenarios, title, about, .. } = self;
         let rows = self.rows(data)?;
-        Some(format!("### {title}\n\n`benches/run {scenario}`: {}\n\n{rows}", about.concat()))
+        Some(format!("## {title}\n\n`benches/run {}`: {about}\n\n{rows}", scenarios.join(" ")))
     }
 
     fn rows(&self, data: &Dataset) -> Option<String> {
-        let Self { scenario, columns, .. } = self;
-        data.of(scenario).next()?;
-        let settings = data.settings(scenario);
-        let is_measured = |column: &&Column| {
-            settings.iter().any(|row| column.cell(data, scenario, row).is_some())
-        };
-        let columns: Vec<&Column> = columns.iter().filter(is_measured).collect();
-        let headings: Vec<String> = columns.iter().map(|column| column.heading()).collect();
-        let mut lines = vec![format!(
-            "| setting | {} |\n|---|{}",
-            headings.join(" | "),
-            "--:|".repeat(columns.len())
-        )];
-        for row in settings {
-            let cells: Vec<String> = columns
-                .iter()
-                .map(|column| column.cell(data, scenario, row).unwrap_or_default())
-                .collect();
-            if cells.iter().any(|cell| !cell.is_empty()) {
-                lines.push(format!("| {row} | {} |", cells.join(" | ")));
+        let mut lines = Vec::new();
+        for scenario in self.scenarios {
+            for row in data.settings(scenario) {
+                let cells = self.columns.iter().map(|column| column.cell(data, scenario, row));
+                let cells: Vec<String> = cells.map(Option::unwrap_or_default).collect();
+                if cells.iter().any(|cell| !cell.is_empty()) {
+                    lines.push(format!("| {row} | {} |", cells.join(" | ")));
+                }
             }
         }
-        Some(lines.join("\n"))
+
+        let headings: Vec<String> = self.columns.iter().map(|column| column.heading()).collect();
+        let head = format!(
+            "| Setting | {} |\n|---|{}",
+            headings.join(" | "),
+            "--:|".repeat(headings.len())
+        );
+        (!lines.is_empty()).then(|| format!("{head}\n{}", lines.join("\n")))
     }
 }
 
@@ -408,7 +290,9 @@ impl Column {
         match self {
             Ours(metric) => Of(metric, OURS).cell(data, scenario, row),
             Of(metric, subject) | Named(_, metric, subject) => {
-                Some(with_unit(data.median(scenario, row, metric, subject)?, metric.unit))
+                let median = data.median(scenario, row, metric, subject)?;
+                let is_count = metric == ROUND_TRIPS;
+                Some(if is_count { median.to_string() } else { with_unit(median, metric.unit) })
             }
             OwnRatio(metric) => {
                 Some(data.get(scenario, row, metric.name, OURS)?.spread().to_string())

@@ -39,38 +39,21 @@ stage_gate() {
     grep -hE '^ +Summary|^tests/run: (rounds|left out|PASSED)' "$scratch/default" "$scratch/slow" || true
 }
 
-# Runs the tests and the gate's fault search of the changed components, and the changed files' mutants.
+# Runs the gate, the other checks that a change can affect, and the mutants that it touches.
 stage_changed() {
-    local files components component tests='kind(lib) | binary(it)' deployments=
+    local files killed adapter
     files=$(git diff --name-only --no-renames "$BASE" && git ls-files --others --exclude-standard)
-    components=$(.ci/components <<<"$files")
-    echo "components: ${components//$'\n'/ }"
+    killed=$(git diff "$BASE" -- tests/mutants/killers.toml | sed -n 's/^+\([a-z0-9_]*\) = .*/\1/p' | paste -sd , -)
 
-    for component in $components; do
-        case $component in
-            redis)
-                tests+=' | binary(/^(sim|search|redis|failover|hosted|cli)$/)'
-                tests+=' | (binary(conformance) - test(/etcd|postgres|pgbouncer|mysql|sqlite/))'
-                deployments+=,redis-1,redis-3,redis-5,redis-evicting,sentinel,cluster,cluster-sharded
-                ;;
-            etcd) tests+=' | binary(etcd) | test(/etcd/)' deployments+=,etcd ;;
-            postgres) tests+=' | binary(postgres) | test(/postgres|pgbouncer/)' deployments+=,postgres ;;
-            store) tests+=' | binary(/^(stores|sim|search)$/) | test(/mysql|sqlite/)' deployments+=,mariadb,sqlite ;;
-            cli) tests+=' | binary(cli) | kind(bin) | test(/^(cli|verify|messages)::|::cli::/)' ;;
-            consul | kubernetes | zookeeper)
-                step "stores/$component/tests/run"
-                step env CHAOS_SECONDS=60 "stores/$component/tests/run" chaos
-                ;;
-            alerts) step tests/alerts/run ;;
-            benchmarks) stage_benchmarks ;;
-        esac
+    stage_gate
+    if grep -q '^benches/' <<<"$files"; then stage_benchmarks; fi
+    for adapter in consul kubernetes zookeeper; do
+        if grep -qE "^(Cargo|src/|stores/($adapter/|[^/]*$))" <<<"$files"; then
+            step "stores/$adapter/tests/run"
+            step must_run_tests env CHAOS_SECONDS=60 "stores/$adapter/tests/run" chaos
+        fi
     done
-
-    install_nextest
-    step tests/run --tests --no-fail-fast -E "$tests"
-    step cargo test --workspace --all-features --doc
-    [[ -z $deployments ]] || step env SEED=1 DEPLOYMENT="${deployments#,}" cargo test --all-features --test chaos
-    step env FILES="$files" cargo test --all-features --test mutants
+    step env FILES="$files" MUTANT="$killed" cargo test --all-features --test mutants
 }
 
 stage_quickstart() {
@@ -177,7 +160,7 @@ history_digest() {
 
 stage_determinism() {
     local debug release
-    step env RUNS=500 cargo test --release --all-features --test search same_seed -- --include-ignored
+    step must_run_tests env RUNS=500 cargo test --release --all-features --test search same_seed -- --include-ignored
 
     # A seed that fails in a release build must be reproducible in a debug build.
     debug=$(history_digest)
@@ -188,8 +171,8 @@ stage_determinism() {
 # In a release build, these tests use larger inputs and search deeper.
 stage_models() {
     step cargo test --release --all-features --test sim -- --include-ignored
-    step env NAMES=1000000 cargo test --release --all-features --test stores memory -- --include-ignored
-    step cargo test --release --all-features --lib fencing::model -- --include-ignored --nocapture
+    step must_run_tests env NAMES=1000000 cargo test --release --all-features --test stores memory -- --include-ignored
+    step must_run_tests cargo test --release --all-features --lib fencing::model -- --include-ignored --nocapture
 }
 
 # Checks that the benchmarks run; their results are ignored.
@@ -213,9 +196,10 @@ create_results() {
 # Runs $1 new seeds, and prints the commands that repeat them.
 stage_simulation() {
     create_results simulation
-    step env HISTORIES="$results" FROM=$(((RANDOM * 32768 + RANDOM) * $1)) RUNS="$1" \
-        cargo test --release --all-features --test sim --test search -- \
-        --include-ignored --nocapture script_search no_schedule
+    export HISTORIES=$results FROM=$(((RANDOM * 32768 + RANDOM) * $1)) RUNS=$1
+    echo "FROM=$FROM RUNS=$RUNS"
+    step must_run_tests cargo test --release --all-features --test sim -- --include-ignored --nocapture script_search
+    step must_run_tests cargo test --release --all-features --test search -- --include-ignored --nocapture no_schedule
 }
 
 # Injects faults for $1 seconds on each deployment.
@@ -228,7 +212,7 @@ stage_chaos() {
 stage_chaos_adapter() {
     "stores/$1/tests/run" --install || skip "the servers for $1 cannot be installed"
     create_results "chaos-$1"
-    step env CHAOS_OUT="$results" CHAOS_NAME="$1" CHAOS_SECONDS=600 RUST_TEST_NOCAPTURE=1 \
+    step must_run_tests env CHAOS_OUT="$results" CHAOS_NAME="$1" CHAOS_SECONDS=600 RUST_TEST_NOCAPTURE=1 \
         "stores/$1/tests/run" chaos
 }
 

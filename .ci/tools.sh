@@ -15,6 +15,19 @@ fail() {
     exit 1
 }
 
+# Runs a test command with a name filter. `cargo test` would succeed if that matched nothing.
+must_run_tests() {
+    local output status=0
+    output=$(mktemp)
+    "$@" | tee "$output" || status=$?
+    if [[ $status == 0 ]] && ! grep -q '^test result: ok\. [1-9]' "$output"; then
+        echo "no test matches the filter" >&2
+        status=1
+    fi
+    rm -f "$output"
+    return "$status"
+}
+
 # Ends the stage with the status that `.ci/run` reports as skipped.
 skip() {
     echo "skipped: $1" >&2

@@ -59,25 +59,16 @@ fn unknown_stage_is_refused_before_any_runs() {
     }
 }
 
-fn components(paths: &[&str]) -> String {
-    let mut command = Command::new("bash");
-    command.args(["-c", r#"printf '%s\n' "$@" | bash .ci/components"#, "bash"]).args(paths);
-    let output = command.current_dir(root()).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout).unwrap().trim().replace('\n', " ")
-}
-
 #[test]
-fn shared_or_unlisted_path_selects_every_component() {
-    assert_eq!(components(&["docs/guide.md"]), "");
-    assert_eq!(
-        components(&["src/backend/etcd/lease.rs", "src/bin/quorumlock/main.rs"]),
-        "cli etcd"
-    );
-    for path in ["src/client/mod.rs", "Cargo.lock", "new/file"] {
-        assert_eq!(
-            components(&[path]),
-            "cli consul etcd kubernetes postgres redis store zookeeper"
-        );
+fn filter_that_matches_no_test_fails() {
+    for (command, passes) in [
+        ("echo 'test result: ok. 0 passed'; echo 'test result: ok. 2 passed'", true),
+        ("echo 'test result: ok. 0 passed; 0 failed; 9 filtered out'", false),
+        ("echo 'test result: ok. 2 passed'; false", false),
+    ] {
+        let script = r#"set -euo pipefail; source .ci/tools.sh; must_run_tests bash -c "$0""#;
+        let output =
+            Command::new("bash").args(["-c", script, command]).current_dir(root()).output();
+        assert_eq!(output.unwrap().status.success(), passes, "{command}");
     }
 }

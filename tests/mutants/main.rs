@@ -5,7 +5,7 @@
 //! | Variable | Effect |
 //! |---|---|
 //! | `MUTANT=a,b` | Runs only these mutants |
-//! | `FILES="$(git diff --name-only main)"` | Runs the mutants of these files, which are listed one per line |
+//! | `FILES="$(git diff --name-only main)"` | Runs the mutants whose code, rule or test is in these files, one per line, and those in `MUTANT` |
 //! | `GROUP=sample` | Runs a fixed sample of the mutants that need no server and no build of their own |
 //! | `GROUP=2/4` | Runs the second of four shards of the library's mutants |
 //! | `GROUP=stores/consul` | Runs the mutants of one adapter crate |

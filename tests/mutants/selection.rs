@@ -1,6 +1,6 @@
 //! Selects the mutants of a run from `MUTANT`, `FILES` or `GROUP`.
 
-use std::{env, path::Path};
+use std::{collections::BTreeSet, env, fs, path::Path};
 
 use crate::{adapters, catalog, root, schema::Mutation};
 
@@ -11,9 +11,10 @@ const SAMPLE_STEP: usize = 8;
 /// that changed files may have no mutant.
 pub(crate) fn selection(mutations: &[Mutation<'_>]) -> Vec<usize> {
     if let Ok(files) = env::var("FILES") {
-        let is_listed = |path: &Path| files.lines().any(|file| path == Path::new(file));
-        let all = 0..mutations.len();
-        return all.filter(|index| is_listed(&mutations[*index].site.source.path)).collect();
+        let mut selected = touched_by(mutations, &files);
+        let names = env::var("MUTANT").unwrap_or_default();
+        selected.extend(names.split_terminator(',').map(|name| named(mutations, name)));
+        return selected.into_iter().collect();
     }
 
     let selected = if let Ok(names) = env::var("MUTANT") {
@@ -25,6 +26,26 @@ pub(crate) fn selection(mutations: &[Mutation<'_>]) -> Vec<usize> {
     };
     assert!(!selected.is_empty(), "no mutant is selected");
     selected
+}
+
+/// Returns the mutants whose code, rule or killing test is in one of the files.
+fn touched_by(mutations: &[Mutation<'_>], files: &str) -> BTreeSet<usize> {
+    // The list of killers names every mutant.
+    let others = files.lines().filter(|file| *file != catalog::KILLERS && !file.ends_with(".md"));
+    // A deleted file has no text.
+    let texts: Vec<_> =
+        others.filter_map(|file| fs::read_to_string(root().join(file)).ok()).collect();
+    let is_mentioned = |word: &str| texts.iter().any(|text| text.contains(word));
+    let killers = catalog::killers(root());
+
+    let is_touched = |mutation: &Mutation<'_>| {
+        let name = &mutation.mutant.name;
+        let test = killers.get(name).and_then(|killer| killer.test.rsplit("::").next());
+        files.lines().any(|file| mutation.site.source.path == Path::new(file))
+            || is_mentioned(&format!("name = \"{name}\""))
+            || test.is_some_and(is_mentioned)
+    };
+    (0..mutations.len()).filter(|index| is_touched(&mutations[*index])).collect()
 }
 
 fn named(mutations: &[Mutation<'_>], name: &str) -> usize {

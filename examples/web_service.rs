@@ -33,7 +33,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{get, post},
 };
-use metrics_exporter_prometheus::PrometheusBuilder;
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use quorumlock::{
     FencedGuard, FencingToken, LockOptions, Locker, RunError, Schedule,
     fenced::sqlx::{CheckError, MIGRATION, check},
@@ -83,6 +83,7 @@ pub(crate) async fn main() -> Outcome {
     tracing_subscriber::fmt().with_writer(io::stderr).with_max_level(Level::WARN).init();
     let setting = |name: &str| env::var(name).map_err(|error| format!("{name}: {error}"));
     let metrics = PrometheusBuilder::new().install_recorder()?;
+    tokio::spawn(limit_memory(metrics.clone()));
     // The service starts even if the lock servers are down. `/ready` fails until they are up.
     let locker = Locker::builder()
         .urls(&setting("LOCK_URL")?)
@@ -180,6 +181,14 @@ fn shutdown_signal() -> io::Result<impl Future<Output = ()>> {
             _ = signal::ctrl_c() => {}
         }
     })
+}
+
+/// The recorder keeps every sample until it is scraped, or until this drains them.
+async fn limit_memory(metrics: PrometheusHandle) {
+    loop {
+        sleep(Duration::from_secs(5)).await;
+        metrics.run_upkeep();
+    }
 }
 
 /// Keeps a misconfigured replica out of the load balancer. A later outage of the lock servers affects

@@ -69,6 +69,11 @@ impl StatusSender {
             (NodeState::Quarantined { why: old, .. }, NodeState::Quarantined { why, .. }) if old == why
         );
         if !is_countdown && *to != NodeState::ShutDown {
+            // The countdown and the cause of a quarantine that has ended would only mislead.
+            let from = match from {
+                NodeState::Quarantined { .. } => "quarantined".to_owned(),
+                _ => from.to_string(),
+            };
             tracing::info!(node = %self.name, %from, %to, "node changed state");
         }
     }

@@ -254,7 +254,7 @@ fn quarantine_of_a_second_database_names_its_first_use() {
     let server = Server::start();
     assert!(quorumlock(&server.url(), "run x -- true").0);
     let (_, output) = quorumlock(&format!("redis://{}/1", server.addr()), "run -w 2s x -- true");
-    assert!(output.contains("first use of a second database"), "{output}");
+    assert!(output.contains("this is its first use"), "{output}");
 }
 
 #[test]

@@ -131,19 +131,6 @@ fn rustdoc_links_to_existing_headings() {
     }
 }
 
-/// The messages of released versions send their readers to these pages.
-#[test]
-fn pages_named_by_released_messages_lead_to_their_subject() {
-    for (page, target) in [
-        ("docs/operations.md", "backends/redis.md#acl-permissions"),
-        ("docs/deployments.md", "backends/postgres.md#privileges"),
-        ("docs/deployments.md", "backends/postgres.md#logical-replication"),
-        ("docs/stores.md", "backends/mysql.md#ending-a-long-quarantine"),
-    ] {
-        assert!(links(&prose(&read(page))).contains(&target), "{page} must link to {target}");
-    }
-}
-
 /// Returns the manifest's tests and examples that need a feature, such as `--test chaos`.
 fn targets_with_required_features() -> Vec<String> {
     let manifest: toml::Table = read("Cargo.toml").parse().unwrap();

@@ -43,8 +43,7 @@ impl fmt::Display for QuarantineReason {
         f.write_str(match self {
             Self::PossibleDataLoss => DATA_LOSS,
             Self::FirstUseOrDataLoss => {
-                let first_use = "the first use of a second database, or of a fleet with a missing node";
-                return write!(f, "it is empty, as at {first_use}; or {DATA_LOSS}");
+                return write!(f, "it is empty: either this is its first use, or {DATA_LOSS}");
             }
             Self::LongTtl { ttl_ms } => {
                 return write!(

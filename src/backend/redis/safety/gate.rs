@@ -224,6 +224,10 @@ impl Gate {
         }
         let names_marker = operation.is_grant() || vote.is_some();
         let marker_id = if names_marker { self.marker_id().cloned() } else { None };
+        debug_assert!(
+            !operation.is_grant() || matches!(marker_id, Some(MarkerId::Admitted(_))),
+            "a vote names an admitted marker"
+        );
         self.cover_reuse(&mut operation);
         Some(Cleared { operation, stamp, marker_id })
     }
@@ -285,6 +289,7 @@ impl Gate {
             return None;
         }
 
+        debug_assert_eq!(stamp.node, self.node, "a vote is reclaimed on its own node");
         let HeldVote { idle_ms, token, .. } = vote;
         let mut operation = Operation::Refill { key, owner, ttl_ms, idle_ms, token };
         self.cover_reuse(&mut operation);
@@ -293,7 +298,12 @@ impl Gate {
 
     /// Records that the node has the owner's key.
     pub(crate) fn confirm(&mut self, owner: OwnerId) {
-        if let Some(MarkerId::Waiting(_)) = self.marker_id() {
+        if let Some(MarkerId::Waiting(waiting)) = self.marker_id() {
+            debug_assert_eq!(
+                self.quarantine.as_ref(),
+                Some(waiting),
+                "the set is of this quarantine"
+            );
             self.confirmed.insert(owner);
         }
     }

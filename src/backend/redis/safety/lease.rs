@@ -78,6 +78,7 @@ pub(crate) struct LeaseState {
 impl LeaseState {
     /// Starts an attempt. No other attempt may use `owner`.
     pub(crate) fn new(key: Key, owner: OwnerId, nodes: usize, is_fenced: bool) -> Self {
+        debug_assert!(nodes > 0, "a quorum needs a node");
         Self {
             key,
             owner,
@@ -142,6 +143,7 @@ impl LeaseState {
             return None;
         }
         let number = self.votes.request(node, waits)?;
+        debug_assert_eq!(self.votes.until(node), Moment::ORIGIN, "a request gives the vote up");
         let until = valid_until(now, params.ttl, params.drift);
         Some((number, self.stamp(node, now, Purpose::Vote { number, until })))
     }
@@ -161,6 +163,7 @@ impl LeaseState {
         if self.phase != LeasePhase::Acquiring {
             return;
         }
+        debug_assert!(self.token.is_none(), "invariant 4: the token is chosen once");
         self.phase = LeasePhase::Confirming;
         self.valid_until = self.votes.quorum_until();
         if self.is_fenced {
@@ -220,6 +223,11 @@ impl LeaseState {
         if self.has_expired(now) {
             return None;
         }
+        debug_assert!(
+            self.valid_until <= self.votes.quorum_until(),
+            "invariant 1: a quorum backs it"
+        );
+        debug_assert_eq!(self.token.is_some(), self.is_fenced, "exactly a fenced lock has a token");
         self.phase = LeasePhase::Held;
         Some(started)
     }
@@ -264,6 +272,7 @@ impl LeaseState {
     /// Records the reply to a renewal, which has arrived by `now`.
     pub(crate) fn record_renewal(&mut self, reply: &Reply, now: Moment) {
         if self.accepts(reply) {
+            debug_assert!(reply.stamp.sent <= now, "a reply follows its request");
             self.votes.record_renewal(reply, now);
         }
     }
@@ -274,6 +283,7 @@ impl LeaseState {
         if self.is_valid(now) {
             let backed_until = self.votes.quorum_until().min(self.hold_until);
             self.valid_until = self.valid_until.max(backed_until);
+            debug_assert!(self.valid_until <= self.hold_until, "invariant 2: max_hold ends it");
         }
     }
 
@@ -318,6 +328,7 @@ impl LeaseState {
     /// Ends the attempt or lease, so that its keys can be released.
     pub(crate) fn release(&mut self) -> Ended {
         self.phase = LeasePhase::Released { was_lost: self.is_lost() };
+        debug_assert!(self.remaining(Moment::ORIGIN).is_zero(), "a lease ends before its release");
         Ended { key: self.key.clone(), owner: self.owner }
     }
 }

@@ -41,6 +41,7 @@ impl Reuse {
 
     /// Whether a round that `started` then confirms a reply to `operation` that has arrived by `now`.
     pub(super) fn covers(self, operation: &Operation, started: Moment, now: Moment) -> bool {
+        debug_assert!(self.window < MARGIN, "the margin on keys covers the window");
         // Detached locks and job records have no margin.
         let is_grant_or_renewal = matches!(
             operation,

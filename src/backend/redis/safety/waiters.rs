@@ -43,6 +43,11 @@ impl<T> Waiters<T> {
 
     /// Records a request that is about to be sent. It replaces the owner's previous one.
     pub(super) fn enter(&mut self, owner: OwnerId, number: u32, stamp: Stamp, reply_to: T) {
+        debug_assert!(!self.in_doubt.contains(&owner), "an owner in doubt requests no vote");
+        debug_assert!(
+            self.waiting.get(&owner).is_none_or(|previous| previous.number <= number),
+            "a request is not sent after a later one of its owner"
+        );
         let waiting =
             Waiting { number, stamp, may_still_offer: number > 1, is_queued: false, reply_to };
         self.waiting.insert(owner, waiting);

@@ -171,6 +171,10 @@ impl Fleet {
     ) -> (Verdict, Option<Permission>) {
         self.note(view, at.now, at.unix_ms);
         let verdict = self.verdict(index, view, at);
+        debug_assert!(
+            !matches!(verdict, Verdict::Wait { until } if until <= at.now),
+            "a quarantine that has ended leads to another step"
+        );
         let permission = self.permission(index, view, &verdict, at.now);
         (verdict, permission)
     }
@@ -185,6 +189,11 @@ impl Fleet {
     ) -> Option<Permission> {
         let observed = self.marked_process(index, view)?;
         let marker = self.marker_of(observed)?;
+
+        debug_assert!(
+            *verdict != Verdict::Vote || marker.state == MarkState::Admitted,
+            "invariant 1: only an admitted node votes"
+        );
 
         let is_usable =
             !matches!(verdict, Verdict::Unknown | Verdict::Loading | Verdict::Refused(_));
@@ -570,6 +579,7 @@ impl InspectedNode<'_> {
 
     /// Returns the marker that admits the node after a quarantine that ended at `until`.
     fn admitted(self, marker: &Marker, until: Moment) -> Marker {
+        debug_assert!(until <= self.at.now, "invariant 2: the quarantine precedes the admission");
         let longest = marker.longest().max(self.view.requested_ms);
         Marker {
             state: MarkState::Admitted,

@@ -37,6 +37,7 @@ impl TtlHistory {
     }
 
     pub(super) fn remove_held(&mut self, ttl_ms: u64) {
+        debug_assert!(ttl_ms == 0 || self.held.contains_key(&ttl_ms), "each lock is removed once");
         if let Some(locks) = self.held.remove(&ttl_ms).filter(|locks| *locks > 1) {
             self.held.insert(ttl_ms, locks.saturating_sub(1));
         }

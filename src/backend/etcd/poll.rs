@@ -9,7 +9,7 @@ use etcd_client::{GetOptions, KeyValue, SortOrder, Txn, TxnOp, TxnOpResponse};
 use super::{confirmation::is_too_large, queue::sorted_range, session::Session};
 use crate::{
     backend::{
-        batches::{by_job, read_in_batches, state_keys},
+        batches::{Read, ReadFailed, by_job, read_in_batches, state_keys},
         interface::{PolledLock, States},
     },
     types::Record,
@@ -23,7 +23,7 @@ impl Session {
         let reads = state_keys(names, |kind, name| TxnOp::get(self.keys.record(kind, name), None));
         let parse =
             |key: KeyValue| Record::parse(key.value_str().unwrap_or_default(), Duration::MAX);
-        by_job(self.first_keys(&reads).await.into_iter().map(|key| Some(key?.map(parse))))
+        by_job(self.first_keys(&reads).await.into_iter().map(|key| Ok(key?.map(parse))))
     }
 
     /// Omits the remaining times, because etcd needs a request for each lease.
@@ -41,13 +41,11 @@ impl Session {
             },
             None => PolledLock::of(None),
         };
-        self.first_keys(&reads).await.into_iter().map(|key| key.map(describe)).collect()
+        self.first_keys(&reads).await.into_iter().map(|key| key.ok().map(describe)).collect()
     }
 
     /// Returns the first key that each read finds. Halves the transactions until etcd accepts them.
-    ///
-    /// An entry is `None` if its read failed, and `Some(None)` if it found no key.
-    async fn first_keys(&self, reads: &[TxnOp]) -> Vec<Option<Option<KeyValue>>> {
+    async fn first_keys(&self, reads: &[TxnOp]) -> Vec<Read<KeyValue>> {
         let max_size = || (self.refused_reads.load(Ordering::Relaxed) / 2).min(BATCH_SIZE);
         loop {
             let size = max_size();
@@ -58,16 +56,18 @@ impl Session {
         }
     }
 
-    async fn read_batch(&self, reads: &[TxnOp]) -> Option<Vec<Option<Option<KeyValue>>>> {
+    async fn read_batch(&self, reads: &[TxnOp]) -> Result<Vec<Option<KeyValue>>, ReadFailed> {
         let reply = self.execute(Txn::new().and_then(reads)).await;
         if reply.as_ref().is_err_and(is_too_large) {
             self.refused_reads.fetch_min(reads.len(), Ordering::Relaxed);
         }
 
         let first = |response: TxnOpResponse| match response {
-            TxnOpResponse::Get(mut found) => Some(found.take_kvs().into_iter().next()),
-            TxnOpResponse::Put(_) | TxnOpResponse::Delete(_) | TxnOpResponse::Txn(_) => None,
+            TxnOpResponse::Get(mut found) => Ok(found.take_kvs().into_iter().next()),
+            TxnOpResponse::Put(_) | TxnOpResponse::Delete(_) | TxnOpResponse::Txn(_) => {
+                Err(ReadFailed)
+            }
         };
-        Some(reply.ok()?.value.op_responses().into_iter().map(first).collect())
+        reply.or(Err(ReadFailed))?.value.op_responses().into_iter().map(first).collect()
     }
 }

@@ -14,7 +14,7 @@ use super::{
     session::{Listing, Session},
 };
 use crate::backend::{
-    batches::by_job,
+    batches::{Read, ReadFailed, by_job},
     interface::{Change, PolledLock, RecordKind, States},
     store::Stored,
 };
@@ -32,7 +32,7 @@ impl Session {
         let records = RecordKind::STATES.into_iter().zip(reads).flat_map(|(kind, reads)| {
             reads.into_iter().map(move |read| {
                 let entry = read?;
-                Some(entry.and_then(|stored| self.parse_record(kind, &stored)))
+                Ok(entry.and_then(|stored| self.parse_record(kind, &stored)))
             })
         });
         by_job(records)
@@ -40,18 +40,14 @@ impl Session {
 
     pub(super) async fn poll_locks(&self, names: &[String]) -> Vec<Option<PolledLock>> {
         let reads = self.poll_entries(RecordKind::Lock, names).await.into_iter();
-        reads.map(|read| Some(PolledLock::of(read?.as_ref().and_then(describe)))).collect()
+        reads.map(|read| Some(PolledLock::of(read.ok()?.as_ref().and_then(describe)))).collect()
     }
 
-    /// Returns one read for each name: `None` if it failed, and `Some(None)` if there is no entry.
+    /// Returns one read for each name.
     ///
     /// Many names are read with one listing of their common prefix, unless a recent listing
     /// returned too many other entries.
-    async fn poll_entries(
-        &self,
-        kind: RecordKind,
-        names: &[String],
-    ) -> Vec<Option<Option<Stored>>> {
+    async fn poll_entries(&self, kind: RecordKind, names: &[String]) -> Vec<Read<Stored>> {
         let now = self.calls.clock.now();
         let latest = self.listings.lock().get(kind.namespace()).copied();
         let expected_entries = match latest {
@@ -65,7 +61,7 @@ impl Session {
             {
                 let listing = Listing { entries: entries.len(), at: now };
                 self.listings.lock().insert(kind.namespace(), listing);
-                return names.iter().map(|name| Some(entries.get(name).cloned())).collect();
+                return names.iter().map(|name| Ok(entries.get(name).cloned())).collect();
             }
         }
 
@@ -73,24 +69,26 @@ impl Session {
     }
 
     /// Like [`poll_entries`](Self::poll_entries), but without a listing.
-    async fn read_each(&self, kind: RecordKind, names: &[String]) -> Vec<Option<Option<Stored>>> {
+    async fn read_each(&self, kind: RecordKind, names: &[String]) -> Vec<Read<Stored>> {
         let mut reads = Vec::new();
         for batch in names.chunks(MAX_SINGLE_READS) {
             let results = join_all(batch.iter().map(|name| self.read_entry(kind, name))).await;
             // If a whole batch fails, assume that the store is down. More reads would only add to
             // its load.
-            if results.iter().all(Option::is_none) {
+            if results.iter().all(Result::is_err) {
                 break;
             }
             reads.extend(results);
         }
-        reads.resize(names.len(), None);
+        reads.resize(names.len(), Err(ReadFailed));
         reads
     }
 
-    async fn read_entry(&self, kind: RecordKind, name: &str) -> Option<Option<Stored>> {
+    async fn read_entry(&self, kind: RecordKind, name: &str) -> Read<Stored> {
         let key = self.keys.of(kind, name);
-        self.run(Class::Acquire, |store| async move { store.get(&key).await }).await.ok()
+        self.run(Class::Acquire, |store| async move { store.get(&key).await })
+            .await
+            .or(Err(ReadFailed))
     }
 
     /// Returns a future that resolves when an entry of `name`, of any of these `kinds`, may have
@@ -113,7 +111,7 @@ impl Session {
 
         // An entry changes when it is written, and when it expires.
         for kind in kinds {
-            let stored = self.read_entry(*kind, name).await?;
+            let stored = self.read_entry(*kind, name).await.ok()?;
             let left = stored.as_ref().map(Stored::remaining).filter(|left| !left.is_zero());
             let calls = Arc::clone(&self.calls);
             let key = self.keys.of(*kind, name);

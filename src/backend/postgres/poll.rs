@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures::FutureExt;
+use futures::TryFutureExt;
 
 use super::{
     connection::text,
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     backend::{
-        batches::{by_job, read_in_batches, state_keys},
+        batches::{ReadFailed, by_job, read_in_batches, state_keys},
         interface::{PolledLock, States},
     },
     types::Record,
@@ -28,16 +28,12 @@ impl Session {
     }
 
     pub(super) async fn poll_locks(&self, names: &[String]) -> Vec<Option<PolledLock>> {
-        let read = |names| {
-            self.holders(names).map(|holders| {
-                Some(holders.ok()?.into_iter().map(PolledLock::of).map(Some).collect())
-            })
-        };
-        read_in_batches(names, BATCH_SIZE, read).await
+        let read = |names| self.holders(names).map_err(|_| ReadFailed);
+        let holders = read_in_batches(names, BATCH_SIZE, read).await;
+        holders.into_iter().map(|holder| holder.ok().map(PolledLock::of)).collect()
     }
 
-    /// Returns `None` if the statement fails. Otherwise each entry is `Some`, and contains the record if it exists.
-    async fn read_records(&self, keys: &[Bytea]) -> Option<Vec<Option<Option<Record>>>> {
+    async fn read_records(&self, keys: &[Bytea]) -> Result<Vec<Option<Record>>, ReadFailed> {
         let literals: Vec<_> = keys.iter().map(Bytea::to_string).collect();
         let sql = format!(
             "SELECT number - 1, encode(value, 'hex') FROM unnest(ARRAY[{}]) WITH ORDINALITY page (name, number)
@@ -45,12 +41,12 @@ impl Session {
             literals.join(",")
         );
 
-        let mut records = vec![Some(None); keys.len()];
-        for row in self.rows(Call::new(sql)).await.ok()? {
+        let mut records = vec![None; keys.len()];
+        for row in self.rows(Call::new(sql)).await.or(Err(ReadFailed))? {
             let record = Record::parse(&from_hex(text(&row, 1)), Duration::MAX);
-            let index: usize = text(&row, 0).parse().ok()?;
-            *records.get_mut(index)? = Some(Some(record));
+            let index: usize = text(&row, 0).parse().or(Err(ReadFailed))?;
+            *records.get_mut(index).ok_or(ReadFailed)? = Some(record);
         }
-        Some(records)
+        Ok(records)
     }
 }

@@ -8,7 +8,7 @@ use tokio::time::timeout_at;
 use super::holder::polled;
 use crate::{
     backend::{
-        batches::{by_job, read_in_batches, state_keys},
+        batches::{ReadFailed, by_job, read_in_batches, state_keys},
         interface::{PolledLock, RecordKind, States},
         redis::{
             protocol::read_keys::{KeyRead, Values},
@@ -30,11 +30,10 @@ fn newest_record(copies: Values) -> Option<Record> {
 impl Quorum {
     pub(crate) async fn poll_jobs(&self, names: &[String], limit: Duration) -> Vec<Option<States>> {
         let keys = state_keys(names, |kind, name| self.registry.keys().key(kind, name));
-        let read = |keys: &[Key]| {
-            let read = self.read_keys(KeyRead { keys: keys.to_vec(), with_ttl: false }, limit);
-            read.map(move |by_key| Some(by_key?.into_iter().map(newest_record).map(Some).collect()))
-        };
-        by_job(read_in_batches(&keys, BATCH_SIZE, read).await)
+        let read =
+            |keys: &[Key]| self.read_keys(KeyRead { keys: keys.to_vec(), with_ttl: false }, limit);
+        let copies = read_in_batches(&keys, BATCH_SIZE, read).await;
+        by_job(copies.into_iter().map(|copies| copies.map(newest_record)))
     }
 
     pub(crate) async fn poll_locks(
@@ -42,14 +41,10 @@ impl Quorum {
         names: &[String],
         limit: Duration,
     ) -> Vec<Option<PolledLock>> {
-        let key = |name: &String| self.registry.keys().key(RecordKind::Lock, name);
-        let read = |names: &[String]| {
-            let read = KeyRead { keys: names.iter().map(key).collect(), with_ttl: true };
-            self.read_keys(read, limit).map(move |by_key| {
-                Some(by_key?.into_iter().map(|replies| polled(self, replies)).collect())
-            })
-        };
-        read_in_batches(names, BATCH_SIZE, read).await
+        let read =
+            |names| self.read_keys(KeyRead { keys: self.lock_keys(names), with_ttl: true }, limit);
+        let locks = read_in_batches(names, BATCH_SIZE, read).await;
+        locks.into_iter().map(|replies| polled(self, replies.ok()?)).collect()
     }
 
     /// Saves a `PTTL` call for each lock. A key without a TTL therefore counts as a lock too.
@@ -58,25 +53,27 @@ impl Quorum {
         names: &[String],
         limit: Duration,
     ) -> Vec<Option<PolledLock>> {
-        let key = |name: &String| self.registry.keys().key(RecordKind::Lock, name);
+        let read =
+            |names| self.read_keys(KeyRead { keys: self.lock_keys(names), with_ttl: false }, limit);
         let owner = |mut replies: Values| {
             for (_, remaining) in replies.iter_mut().flatten() {
                 *remaining = Duration::ZERO;
             }
             Some(PolledLock { remaining: None, ..polled(self, replies)? })
         };
-        let read = |names: &[String]| {
-            let read = KeyRead { keys: names.iter().map(key).collect(), with_ttl: false };
-            self.read_keys(read, limit).map(|by_key| Some(by_key?.into_iter().map(owner).collect()))
-        };
-        read_in_batches(names, BATCH_SIZE, read).await
+        let locks = read_in_batches(names, BATCH_SIZE, read).await;
+        locks.into_iter().map(|replies| owner(replies.ok()?)).collect()
     }
 
-    /// Reads the keys on all nodes, and returns the replies grouped by key, or `None` without a quorum.
+    fn lock_keys(&self, names: &[String]) -> Vec<Key> {
+        names.iter().map(|name| self.registry.keys().key(RecordKind::Lock, name)).collect()
+    }
+
+    /// Reads the keys on all nodes, and returns the replies grouped by key. Fails without a quorum.
     ///
     /// Waits up to `limit` for all nodes. If the replies so far could miss a record that a quorum stores,
     /// because they are too few or their nodes may have lost data, the wait extends to `MAX_WAIT`.
-    async fn read_keys(&self, read: KeyRead, limit: Duration) -> Option<Vec<Values>> {
+    async fn read_keys(&self, read: KeyRead, limit: Duration) -> Result<Vec<Values>, ReadFailed> {
         let mut pending = FuturesUnordered::new();
         for (index, driver) in self.drivers.iter().enumerate() {
             pending.push(driver.read_keys(read.clone()).map(move |reply| (index, reply)));
@@ -109,6 +106,6 @@ impl Quorum {
         }
 
         let replies = has_replied.into_iter().filter(|has_replied| *has_replied).count();
-        (replies >= self.majority_size()).then_some(by_key)
+        if replies >= self.majority_size() { Ok(by_key) } else { Err(ReadFailed) }
     }
 }

@@ -198,16 +198,6 @@ impl MySqlStore {
         Self { server, name, lookups, reads: Batcher::new(), updates: Batcher::new() }
     }
 
-    /// Returns `None` if the key must be read unbatched.
-    async fn get_batched(&self, key: &str) -> Result<Option<Option<Stored>>> {
-        if !self.server.limits.is_busy_reading() || key.len() > sql::MAX_BATCHED_KEY {
-            return Ok(None);
-        }
-        self.reads
-            .submit(key.to_owned(), |members| Arc::clone(&self.server).read_batch(members))
-            .await
-    }
-
     /// Returns the new version, or `None` if the entry must be written unbatched.
     async fn put_batched(
         &self,
@@ -257,8 +247,12 @@ fn lookup_timer(options: &MySqlConnectOptions) -> LookupTimer {
 
 impl Store for MySqlStore {
     async fn get(&self, key: &str) -> Result<Option<Stored>> {
-        if let Some(found) = self.get_batched(key).await? {
-            return Ok(found);
+        if self.server.limits.is_busy_reading() && key.len() <= sql::MAX_BATCHED_KEY {
+            let read = |members| Arc::clone(&self.server).read_batch(members);
+            // A batch can leave a key to an unbatched read.
+            if let Some(found) = self.reads.submit(key.to_owned(), read).await? {
+                return Ok(found);
+            }
         }
 
         let _permit = self.server.limits.read().await;

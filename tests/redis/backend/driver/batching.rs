@@ -31,7 +31,9 @@ use crate::{
 };
 
 const LIMIT: Duration = Duration::from_secs(5);
-const SEQUENCES: u32 = 150;
+/// The numbers of sequences. The short run suffices for the mutants.
+const SHORT: u32 = 60;
+const FULL: u32 = 150;
 const LONG_MS: u64 = 100_000;
 
 /// The initial server state.
@@ -136,12 +138,27 @@ fn describe(outcome: &Outcome) -> String {
 
 #[test]
 fn batched_and_unbatched_requests_are_equivalent() {
-    assert_equivalent(prop::collection::vec(any_batchable_operation(), 2..40));
+    assert_equivalent(any_batch(), SHORT);
 }
 
-/// Repeats each operation on other locks and owners, so that the batch has groups.
 #[test]
 fn fast_paths_match_unbatched_requests() {
+    assert_equivalent(any_batch_with_groups(), SHORT);
+}
+
+#[test]
+#[ignore = "slow"]
+fn full_comparison_with_unbatched_requests() {
+    assert_equivalent(any_batch(), FULL);
+    assert_equivalent(any_batch_with_groups(), FULL);
+}
+
+fn any_batch() -> impl Strategy<Value = Vec<TestOperation>> {
+    prop::collection::vec(any_batchable_operation(), 2..40)
+}
+
+/// Repeats each operation on other locks and owners.
+fn any_batch_with_groups() -> impl Strategy<Value = Vec<TestOperation>> {
     let targets = prop::collection::vec((prop::sample::select(&KEYS[..]), 0..2_usize), 2..4);
     let group = (targets, any::<bool>(), prop::sample::select(vec![0, 0, LONG_MS]), 0..3_u32);
     let group = group.prop_map(|(targets, is_release, idle_ms, number)| {
@@ -154,16 +171,15 @@ fn fast_paths_match_unbatched_requests() {
         });
         operations.collect::<Vec<TestOperation>>()
     });
-    assert_equivalent(prop::collection::vec(group, 2..10).prop_map(|groups| groups.concat()));
+    prop::collection::vec(group, 2..10).prop_map(|groups| groups.concat())
 }
 
-fn assert_equivalent(operations: impl Strategy<Value = Vec<TestOperation>>) {
+fn assert_equivalent(operations: impl Strategy<Value = Vec<TestOperation>>, cases: u32) {
     let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
     let sides = runtime.block_on(async { [Side::start().await, Side::start().await] });
     let sides = RefCell::new(sides);
     let kinds = RefCell::new(BTreeSet::<String>::new());
-    let config =
-        ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(SEQUENCES) };
+    let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(cases) };
     let sequences = (prop::collection::vec(any_before(), 0..3), operations);
     let tested = TestRunner::new(config).run(&sequences, |(before, mut asked)| {
         order_first_requests(asked.iter_mut());

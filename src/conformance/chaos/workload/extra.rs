@@ -1,18 +1,26 @@
 //! The steps of [`Recipe::EXTRA`]. A client of the previous release contends for the same locks.
 
-use futures::future::join_all;
-use tokio::time::timeout;
+use std::time::Duration;
+
+use futures::{
+    StreamExt,
+    channel::mpsc,
+    future::{join, join_all},
+};
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
+};
 
 use super::{
     super::{
-        current,
         history::{Call, Event, Mode, Outcome},
         plan::Recipe,
     },
     client::Client,
     hold::{Hold, keep_and_end},
 };
-use crate::FencedGuard;
+use crate::{FencedGuard, LeadError, Locker, Partitions};
 
 const PARTITIONS: usize = 4;
 const PERMITS: usize = 3;
@@ -30,7 +38,7 @@ pub(super) async fn partitions(client: &Client) {
     let for_a_while = async {
         if client.dice.chance(60) {
             // Some calls are dropped before they have drained.
-            let lead = current::lead_partitions(&client.locker, &name, PARTITIONS, duration, term);
+            let lead = lead_and_drain(&client.locker, &name, PARTITIONS, duration, term);
             timeout(client.dice.up_to(ttl * 12), lead).await.unwrap_or(Ok(()))
         } else {
             let lead = client
@@ -41,6 +49,35 @@ pub(super) async fn partitions(client: &Client) {
     };
     client.append(Event::JoiningPartitions);
     client.call(Call::Acquire(Recipe::Partitions), for_a_while).await.ok();
+}
+
+/// Leads partitions for `duration`, and then drains them.
+async fn lead_and_drain(
+    locker: &Locker,
+    name: &str,
+    count: usize,
+    duration: Duration,
+    term: impl AsyncFn(&FencedGuard) + Copy,
+) -> Result<(), LeadError> {
+    // The workload is not `Send`, so each task lends it the guard, as it would to a blocking task.
+    let (sender, terms) = mpsc::unbounded();
+    let owning = async move |guard, _| {
+        let (finish, finished) = oneshot::channel::<()>();
+        sender.unbounded_send((guard, finish)).ok();
+        finished.await
+    };
+    let partitions = Partitions::new(count).drain_timeout(Duration::from_secs(2));
+    let lead = locker.lead_partitions_until(name, partitions, sleep(duration), owning);
+
+    let work = terms.for_each_concurrent(None, async |(guard, finish)| {
+        let is_finished =
+            guard.cancellation_token().run_until_cancelled(term(&guard)).await.is_some();
+        drop(guard);
+        if is_finished {
+            finish.send(()).ok();
+        }
+    });
+    join(lead, work).await.0
 }
 
 pub(super) async fn hold_revocable(client: &Client) {

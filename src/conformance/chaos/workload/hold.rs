@@ -8,7 +8,10 @@ use tokio::{
 };
 
 use super::{
-    super::history::{Call, Event, Id, Micros, Mode, Outcome, micros},
+    super::{
+        current,
+        history::{Call, Event, Id, Micros, Mode, Outcome, micros},
+    },
     client::Client,
     spawned::Work,
 };
@@ -96,7 +99,7 @@ impl<'a> Hold<'a> {
 
 impl Drop for Hold<'_> {
     fn drop(&mut self) {
-        self.client.append(Event::Ended { hold: self.id, is_lost: self.guard.is_lost() });
+        self.client.append(Event::Ended { hold: self.id, is_lost: current::is_lost(self.guard) });
     }
 }
 

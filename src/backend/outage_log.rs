@@ -14,10 +14,8 @@ use crate::{
 
 /// How long a fault must last to be worth a warning.
 pub(crate) const WARN_AFTER: Duration = Duration::from_secs(5);
-/// Failures that are further apart do not show that the outage has lasted.
-const MAX_GAP: Duration = Duration::from_secs(10);
-/// A waiter does not report that the nodes are back, so a failure after this time is a new outage.
-const FORGET_AFTER: Duration = Duration::from_secs(300);
+/// If nothing reports the end of an outage, a failure after this time begins a new one.
+const MAX_GAP: Duration = Duration::from_secs(60);
 
 /// Shared by all acquisitions on one set of nodes.
 #[derive(Debug, Default)]
@@ -38,11 +36,8 @@ impl Outage {
     /// Records a failure. Returns `true` once, when the failures have continued for `min_duration`.
     fn record(&mut self, now: Instant, min_duration: Duration) -> bool {
         let gap = now.duration_since(mem::replace(&mut self.last_failure, now));
-        if gap > FORGET_AFTER {
-            self.has_warned = false;
-        }
         if gap > MAX_GAP {
-            self.failing_since = now;
+            *self = Self::new(now);
         }
         now.duration_since(self.failing_since) >= min_duration
             && !mem::replace(&mut self.has_warned, true)
@@ -60,13 +55,12 @@ impl OutageLog {
         self.record_error(error, Duration::ZERO);
     }
 
-    /// Records a request that has failed on every node.
-    #[cfg(feature = "etcd")]
-    pub(crate) fn request_failed(&self, nodes: &crate::types::NodeReports) {
+    /// Records a failure that is not an acquisition's error. `nodes` describes each node.
+    pub(crate) fn request_failed(&self, nodes: &dyn Display) {
         self.record(&format_args!("[{nodes}]"), WARN_AFTER);
     }
 
-    /// Records that the nodes have granted a lock, or have reported it as held.
+    /// Records that the nodes have granted a lock, have reported it as held, or have recovered.
     pub(crate) fn end(&self) {
         *self.0.lock() = None;
     }
@@ -112,8 +106,8 @@ mod tests {
     #[test]
     fn only_continued_failures_cause_a_warning() {
         assert_eq!(warnings(&[0, 2, 4]), [0; 0]);
-        assert_eq!(warnings(&[0, 4, 60, 64]), [0; 0]);
+        assert_eq!(warnings(&[0, 4, 100, 104]), [0; 0]);
         assert_eq!(warnings(&[0, 4, 5, 6, 60, 65]), [5]);
-        assert_eq!(warnings(&[0, 5, 3_600, 3_605]), [5, 3_605]);
+        assert_eq!(warnings(&[0, 14, 3_600, 3_605]), [14, 3_605]);
     }
 }

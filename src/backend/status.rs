@@ -385,6 +385,13 @@ impl NodeEvents {
     }
 }
 
+/// Lists the state of each node, for a log.
+pub(crate) fn describe_nodes<'a>(nodes: impl IntoIterator<Item = &'a StatusReceiver>) -> String {
+    let statuses = nodes.into_iter().map(StatusReceiver::status);
+    let states: Vec<_> = statuses.map(|node| format!("{}: {}", node.node, node.state)).collect();
+    states.join("; ")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -117,7 +117,7 @@ pub struct Locker {
     pub(in crate::client) context: Arc<GuardContext>,
     pub(super) semaphores: Arc<Queues>,
     /// Limits the attempts of all writers that are draining their readers.
-    pub(super) drains: Arc<Semaphore>,
+    pub(super) fan_out: Arc<Semaphore>,
     pub(super) startup: Arc<Startup>,
     pub(super) job_poller: Arc<Poller<States>>,
     pub(super) lock_poller: Arc<Poller<PolledLock>>,
@@ -156,8 +156,8 @@ impl Locker {
         });
 
         Self {
-            // Limits the concurrent attempts of all writers that wait for their readers to finish.
-            drains: Arc::new(Semaphore::new(backend.max_fan_out())),
+            // Limits the concurrent attempts of all recipes, such as writers that wait for their readers.
+            fan_out: Arc::new(Semaphore::new(backend.max_fan_out())),
             job_poller: Arc::new(jobs),
             lock_poller: Arc::new(locks),
             backend,

@@ -1,6 +1,6 @@
 //! All-or-nothing acquisition of multiple locks.
 
-use std::{borrow::Borrow, pin::pin, time::Duration};
+use std::{borrow::Borrow, iter, pin::pin, time::Duration};
 
 use futures::{FutureExt, StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::time::Instant;
@@ -268,7 +268,7 @@ impl Locker {
             held.push(next.map_err(|error| error.waited(began.elapsed()))?);
 
             // Without a wait, two callers with overlapping sets could both be refused.
-            if let ([_], [_, rest @ ..], false) = (&held[..], names, left.is_zero()) {
+            if let ([_], [_, rest @ ..], false) = (&held[..], names, began.elapsed() >= wait) {
                 held.extend(self.take_free_prefix::<G>(rest, defaults).boxed().await);
             }
 
@@ -294,13 +294,16 @@ impl Locker {
     /// Tries the locks concurrently, and keeps those before the first failure. The later ones are
     /// released, so that the caller never waits for a lock while it holds a later one.
     async fn take_free_prefix<G: Guard>(&self, names: &[String], defaults: LockParams) -> Vec<G> {
+        // All calls share this budget, so that they do not delay other locks.
+        let shares = iter::from_fn(|| self.fan_out.try_acquire().ok());
+        let shares: Vec<_> = shares.take(names.len()).collect();
         // A single lock is no quicker to try than to wait for.
-        if names.len() < 2 {
+        if shares.len() < 2 {
             return Vec::new();
         }
 
         let params = LockParams { wait: Duration::ZERO, ignores_load: true, ..defaults };
-        let names = names.iter().take(self.backend.max_fan_out());
+        let names = names.iter().take(shares.len());
         let attempts = names.map(|name| self.acquire_with_params::<G>(name, &params));
         let mut results = join_all(attempts).await.into_iter();
 

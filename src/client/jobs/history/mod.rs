@@ -167,8 +167,10 @@ impl History {
         self.success.is_some_and(|done| done.at == at)
     }
 
-    pub(crate) fn has_planned_retry(&self) -> bool {
-        self.retry.is_some()
+    /// Whether the occurrence `at` has started once, and has no outcome yet.
+    pub(crate) fn is_in_first_attempt(&self, at: u64) -> bool {
+        let is_running = self.run.as_ref().is_some_and(|run| run.outcome == JobOutcome::Running);
+        is_running && self.latest == Some(at) && self.starts == 1
     }
 
     /// Whether the occurrence `at` has succeeded, and its completion record may have expired since.

@@ -75,7 +75,9 @@ impl Scheduler<'_> {
             let Run { guard, occurrence, .. } = run;
             drop(guard);
             if let Some(occurrence) = occurrence.filter(|occurrence| has_standbys(*occurrence)) {
-                self.yield_to_standbys(occurrence).boxed().await?;
+                let deferred =
+                    self.stopping.run_until_cancelled(self.defer_to_standbys(occurrence));
+                deferred.boxed().await.ok_or(AcquireError::ShutDown)?;
             }
             return Ok(false);
         };

@@ -32,7 +32,7 @@ use super::{
     schedule::{Occurrence, Schedule},
 };
 use crate::{
-    backend::metrics,
+    backend::{metrics, status::describe_nodes},
     client::{
         guard::fenced_guard::FencedGuard,
         locker::{Locker, check_runtime},
@@ -86,8 +86,8 @@ impl Locker {
     /// that takes 2 requests per second on each Redis node, 1.5 on PostgreSQL or a store, and 12 on
     /// etcd.
     ///
-    /// While an occurrence runs, each other replica tries the lock once per read, and queues for it
-    /// only after a failure or in the last 6 s of the period. **With a period below one minute, all
+    /// During an occurrence's first attempt, each other replica tries the lock once per read. It queues
+    /// for the lock after a failure, and in the last 6 s of the period. **With a period below one minute, all
     /// replicas queue**, and then take the lock in turn. On a store, the writes for that grow with the
     /// square of their number.
     ///
@@ -216,6 +216,8 @@ struct Scheduler<'a> {
     first_seen_at: Option<u64>,
     /// Whether the job was paused at the last claim.
     is_paused: bool,
+    /// Whether the next occurrence came due before the last claim got the lock.
+    has_waited_in_vain: bool,
     unserved_trigger: Option<TakenTrigger>,
     /// The latest occurrence that this replica has seen succeed. The servers may lose its record.
     last_completed: Option<u64>,
@@ -290,6 +292,7 @@ impl<'a> Scheduler<'a> {
             started: locker.clock.now(),
             first_seen_at: None,
             is_paused: false,
+            has_waited_in_vain: false,
             unserved_trigger: None,
             last_completed: None,
             last_handled: None,
@@ -306,10 +309,7 @@ impl<'a> Scheduler<'a> {
     ) -> Result<Infallible, AcquireError> {
         let _monitoring = self.monitor.spawn();
         loop {
-            // The servers' clocks may be unknown until the client is ready.
-            while !self.locker.for_lock(self.name).is_ready() {
-                self.sleep(RETRY_DELAY).boxed().await?;
-            }
+            self.wait_until_ready().boxed().await?;
 
             let occurrence = self.schedule.current(self.now());
             let mut progress = Progress { occurrence, attempts: 0, is_done: false };
@@ -328,6 +328,16 @@ impl<'a> Scheduler<'a> {
                 }
             }
         }
+    }
+
+    /// The servers' clocks may be unknown until the client is ready.
+    async fn wait_until_ready(&self) -> Result<(), AcquireError> {
+        let locker = self.locker.for_lock(self.name);
+        while !locker.is_ready() {
+            locker.backend.outage_log().request_failed(&describe_nodes(locker.backend.nodes()));
+            self.sleep(RETRY_DELAY).await?;
+        }
+        Ok(())
     }
 
     /// Waits for a run that this replica should start. Returns `None` once the next occurrence is

@@ -1,27 +1,25 @@
-//! Keeps the replicas that stand by for an occurrence out of the queue for the job's lock.
+//! Keeps the other replicas out of the queue for a job's lock while its first attempt runs.
 //!
 //! A queue of all replicas costs writes that grow with the square of their number, and each replica
 //! would take the lock only to find the work done. A *standby* instead:
 //!
 //! 1. tries the lock after each poll of the job's records, in case the holder has crashed;
-//! 2. queues once a poll shows a planned retry or a requested run, or the next occurrence is near;
-//! 3. is done once a poll shows the success.
+//! 2. is done once a poll shows the success;
+//! 3. queues once a poll shows anything but that first attempt, or the next occurrence is near.
 //!
-//! The holder's backoff after a failure outlasts a poll, so the standbys queue before it does.
+//! The queue lets another replica retry first. The holder's backoff after a failure outlasts a poll,
+//! so the standbys queue before it does. A replica that has lost the lock, or has just restarted,
+//! [defers](Scheduler::defer_to_standbys) to them instead.
 
 use std::time::Duration;
 
-use futures::future::join;
 use tokio::time::{sleep, timeout};
 
 use super::Scheduler;
-use crate::{
-    client::{
-        guard::fenced_guard::FencedGuard,
-        jobs::schedule::Occurrence,
-        locker::{JOB_POLL_INTERVAL, Locker, contention::Tried},
-    },
-    types::AcquireError,
+use crate::client::{
+    guard::fenced_guard::FencedGuard,
+    jobs::schedule::Occurrence,
+    locker::{JOB_POLL_INTERVAL, Locker, contention::Tried},
 };
 
 /// Within this time, every standby has read a change of the records, and has acted on it.
@@ -49,15 +47,24 @@ impl Scheduler<'_> {
                 Ok(Tried::Tied) | Err(_) => return None,
             }
 
-            let limit = occurrence.left(self.now()).saturating_sub(LAST_CALL);
-            let must_queue = self.monitor.next_read(|polled| {
-                polled.history.has_planned_retry() || polled.trigger.is_pending(self.now())
-            });
-            // Without a successful poll, a retry could go unnoticed.
-            if timeout(limit.min(LAST_CALL), must_queue).await.unwrap_or(true) {
+            if !self.next_poll_shows_first_attempt(occurrence).await {
                 return None;
             }
+            // The attempt may be that of this replica's crashed predecessor.
+            if self.first_seen_at.is_none() {
+                self.defer_to_standbys(occurrence).await;
+            }
         }
+    }
+
+    /// Waits until the first attempt has lost its lock, and the standbys have had time to take it.
+    pub(super) async fn defer_to_standbys(&self, occurrence: Occurrence) {
+        while let Ok(Some(_)) = self.locker.holder(self.name).await {
+            if !self.next_poll_shows_first_attempt(occurrence).await {
+                return;
+            }
+        }
+        sleep(REACTION_TIME.min(self.until_last_call(occurrence))).await;
     }
 
     /// Resolves once a poll shows that `occurrence` has succeeded, and that no run is requested.
@@ -70,14 +77,16 @@ impl Scheduler<'_> {
             .await;
     }
 
-    /// Lets a standby retry first after this replica has lost the lock, which it cannot record.
-    pub(super) async fn yield_to_standbys(
-        &self,
-        occurrence: Occurrence,
-    ) -> Result<(), AcquireError> {
-        let head_start = join(sleep(REACTION_TIME), self.locker.yield_if_revoked(self.name));
-        let limit = occurrence.left(self.now()).saturating_sub(LAST_CALL);
-        let waited = self.stopping.run_until_cancelled(timeout(limit, head_start)).await;
-        waited.map(drop).ok_or(AcquireError::ShutDown)
+    /// Returns `false` if a run is requested, or if no poll succeeds in time.
+    async fn next_poll_shows_first_attempt(&self, occurrence: Occurrence) -> bool {
+        let is_shown = self.monitor.next_read(|polled| {
+            polled.history.is_in_first_attempt(occurrence.at)
+                && !polled.trigger.is_pending(self.now())
+        });
+        timeout(self.until_last_call(occurrence).min(LAST_CALL), is_shown).await.unwrap_or(false)
+    }
+
+    fn until_last_call(&self, occurrence: Occurrence) -> Duration {
+        occurrence.left(self.now()).saturating_sub(LAST_CALL)
     }
 }

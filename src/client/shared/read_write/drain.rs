@@ -62,7 +62,7 @@ impl Locker {
     /// Tries each slot without waiting. Stops at the first outage, or at the first reader if `is_final`.
     async fn drain_free_slots(&self, slots: &Slots, is_final: bool) -> Remainder {
         let attempt = async |slot: usize| {
-            let _share = self.drains.acquire().await;
+            let _share = self.fan_out.acquire().await;
             (slot, self.pass(slots, slot, Duration::ZERO).await)
         };
         let mut attempts: FuturesUnordered<_> = slots.all().map(attempt).collect();

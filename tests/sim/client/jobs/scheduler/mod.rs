@@ -116,7 +116,8 @@ async fn standby_takes_over_from_a_crashed_replica() {
     job.until(101).await;
     job.replica(0).await;
     first.client.kill();
-    assert_eq!(job.starts_by(201).await, [(100, 100), (100, 110), (200, 200)]);
+    let starts = job.starts_by(201).await;
+    assert!(matches!(starts[..], [(100, 100), (100, 110..=115), (200, 200)]), "{starts:?}");
 }
 
 #[tokio::test(start_paused = true)]

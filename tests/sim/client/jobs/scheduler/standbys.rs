@@ -1,7 +1,7 @@
 //! Replicas that stand by while another one runs an occurrence.
 
 use quorumlock::LockOptions;
-use tokio::task::JoinSet;
+use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 use super::*;
 use crate::{
@@ -20,7 +20,7 @@ enum Failure {
 /// Returns the replicas that start the first occurrence, whose first attempt fails.
 async fn attempts(period: Duration, failure: Failure, stagger: Duration) -> Vec<usize> {
     let cluster = SimCluster::new(3);
-    let (started, mut starts) = tokio::sync::watch::channel(Vec::new());
+    let (started, mut starts) = watch::channel(Vec::new());
     let mut tasks = JoinSet::new();
     for replica in 0..3 {
         sleep(stagger).await;
@@ -69,6 +69,87 @@ async fn another_replica_retries_first() {
     }
 }
 
+/// Starts replicas whose first run lasts for `duration` and then fails. Publishes who starts a run.
+struct Replicas {
+    cluster: SimCluster,
+    starts: watch::Sender<Vec<usize>>,
+    duration: Duration,
+    processes: Vec<SimClient>,
+}
+
+impl Replicas {
+    async fn three(duration: Duration) -> Self {
+        let starts = watch::Sender::default();
+        let mut replicas =
+            Self { cluster: SimCluster::new(3), starts, duration, processes: Vec::new() };
+        for _ in 0..3 {
+            replicas.add().await;
+        }
+        replicas
+    }
+
+    async fn add(&mut self) {
+        let (client, locker) = process(&self.cluster).await;
+        let (replica, starts, duration) =
+            (self.processes.len(), self.starts.clone(), self.duration);
+        self.processes.push(client.clone());
+        let job = async move |_: &_, _| {
+            starts.send_modify(|starts| starts.push(replica));
+            if starts.borrow().len() > 1 {
+                return Ok(());
+            }
+            sleep(duration).await;
+            Err("failed")
+        };
+        tokio::spawn(async move {
+            client.run(locker.schedule("job", Schedule::every(MINUTE), job)).await
+        });
+    }
+
+    /// Returns the replica that starts the run with this index.
+    async fn starter(&self, run: usize) -> usize {
+        let mut starts = self.starts.subscribe();
+        let started = timeout(2 * MINUTE, starts.wait_for(|starts| starts.len() > run)).await;
+        started.unwrap().unwrap()[run]
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarted_replica_lets_another_retry_first() {
+    for delay in [1, 2, 5].map(SECS) {
+        let mut replicas = Replicas::three(HOUR).await;
+        replicas.processes[replicas.starter(0).await].kill();
+        sleep(delay).await;
+        replicas.add().await;
+        assert!(replicas.starter(1).await < 3, "{delay:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn replica_that_fails_after_its_period_leaves_the_next_occurrence_to_another() {
+    for duration in [61, 75].map(SECS) {
+        let replicas = Replicas::three(duration).await;
+        assert_ne!(replicas.starter(0).await, replicas.starter(1).await, "{duration:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_gets_its_turn_among_other_waiters() {
+    let job = Job::new(Schedule::every(SECS(100))).await;
+    job.replica(0).await;
+    let mut workers = JoinSet::new();
+    for _ in 0..2 {
+        let (_, locker) = process(&job.cluster).await;
+        workers.spawn(async move {
+            while let Ok(_guard) = locker.acquire("job").await {
+                sleep(SECS(1)).await;
+            }
+        });
+    }
+    let starts = job.starts_by(299).await;
+    assert!(matches!(starts[..], [(100, 100..=105), (200, 200..=205)]), "{starts:?}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn standby_takes_over_within_a_poll_of_the_expiry() {
     let job =
@@ -93,7 +174,7 @@ async fn hundred_replicas_keep_the_lock_busy_only_briefly() {
     for nodes in [1, 3] {
         let cluster = SimCluster::new(nodes);
         let mut tasks = JoinSet::new();
-        let (runs, mut observed_runs) = tokio::sync::watch::channel(0);
+        let (runs, mut observed_runs) = watch::channel(0);
         for _ in 0..100 {
             let (client, locker) = process(&cluster).await;
             set_round_trip(&cluster, &client, 20);

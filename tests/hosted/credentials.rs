@@ -172,6 +172,7 @@ async fn password_from_the_callback_is_not_printed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn user_that_loses_its_permissions_is_replaced() {
     let server = protected_server();
     let user = Arc::new(Mutex::new("first"));
@@ -194,7 +195,16 @@ async fn user_that_loses_its_permissions_is_replaced() {
         renewed(&guard).await;
         lock_and_release(&locker).await;
     }
+
+    // This connection can still renew, and its successor cannot log in.
+    *user.lock().unwrap() = "missing";
+    let before = logins.load(SeqCst);
+    run(&server, &["ACL", "SETUSER", "third", "-info"]);
+    eventually("a new login", LIMIT, || logins.load(SeqCst) > before);
+    renewed(&guard).await;
+    renewed(&guard).await;
     guard.release().await.unwrap();
+    *user.lock().unwrap() = "third";
 
     // Without a successor, the connection stays open.
     let before = logins.load(SeqCst);

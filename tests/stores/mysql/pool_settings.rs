@@ -1,6 +1,7 @@
 //! A store with the settings of a sqlx pool.
 
 use futures::future::join_all;
+use quorumlock::conformance::internal::{eventually, renewed};
 use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 
 use super::*;
@@ -67,9 +68,37 @@ async fn dropped_user_is_replaced_and_keeps_its_locks() {
         pool.set_connect_options(login("second"));
         server.sql("DROP USER first");
         use_all_connections().await;
-        quorumlock::conformance::internal::renewed(&guard).await;
+        renewed(&guard).await;
         guard.release().await.unwrap();
         locker.shutdown().await;
         server.sql("DROP USER second");
     }
+}
+
+/// A session does not see a grant on the database that was made after its login.
+#[tokio::test(flavor = "multi_thread")]
+async fn denied_connection_is_replaced_only_by_one_that_works() {
+    let server = MySql::start();
+    Locker::open(&server.url()).await.unwrap().shutdown().await;
+    server.sql(
+        "CREATE USER first IDENTIFIED BY 'secret';
+        GRANT SELECT, INSERT, UPDATE, DELETE ON app.quorumlock_entries TO first;
+        GRANT SELECT, INSERT, UPDATE, DELETE ON app.quorumlock_state TO first",
+    );
+    let login =
+        server.url().parse::<MySqlConnectOptions>().unwrap().username("first").password("secret");
+    let pool = MySqlPool::connect_lazy_with(login.clone());
+    let settings = Locker::builder().store(MySqlStore::with_settings_of(&pool));
+    let locker = settings.ttl(LIMIT).renew_every(MS(200)).connect().await.unwrap();
+    let guard = locker.acquire("held").await.unwrap();
+
+    pool.set_connect_options(login.clone().username("missing"));
+    server.sql("REVOKE INSERT ON app.quorumlock_entries FROM first");
+    locker.try_acquire("new").await.unwrap_err();
+    renewed(&guard).await;
+
+    pool.set_connect_options(login);
+    server.sql("GRANT SELECT, INSERT, UPDATE, DELETE ON app.* TO first");
+    eventually("the grant to apply", async || locker.try_acquire("new").await.is_ok()).await;
+    guard.release().await.unwrap();
 }

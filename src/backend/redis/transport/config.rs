@@ -243,7 +243,7 @@ fn parse_syntax(kind: Kind, rest: &str) -> Result<Url, String> {
     let lacks_host = host.is_empty() || host.starts_with(':');
     if lacks_host && !is_socket {
         return Err(
-            "no host; write redis://HOST:PORT, or redis+unix:///PATH for a Unix socket".into()
+            "no host; add it after the //, or write redis+unix:///PATH for a Unix socket".into()
         );
     }
     if host.contains([',', ';', '&', '=']) {

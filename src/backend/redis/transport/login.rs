@@ -2,13 +2,18 @@
 //!
 //! The server closes the connections of a deleted user, but not those of one that has lost its
 //! permissions. Permissions belong to the user's name, so a connection is given up only if the
-//! credentials callback returns another name. Until then, it may still be able to renew locks.
+//! credentials callback returns another one that can log in. Until then, it may still be able to renew locks.
 
 use std::sync::Arc;
 
 use fred::{clients::Client, interfaces::ClientLike};
+use tokio::time::timeout;
 
-use super::{connector::Connector, route::Route};
+use super::{
+    connector::Connector,
+    route::Route,
+    socket::{Purpose, Socket, UNBOUNDED, request, while_open},
+};
 use crate::{
     backend::{redis::protocol::Inspection, relogin::Relogins},
     runtime::{Clock, Mutex},
@@ -43,9 +48,22 @@ impl Login {
             return false;
         }
 
-        let mut servers = route.addresses().into_iter().chain(self.connector.servers().hosts());
-        let Some(server) = servers.next() else { return false };
-        let Ok(Some(current)) = self.connector.credentials(&server).await else { return false };
-        current.username != client.client_config().username
+        timeout(self.connector.timeout, self.has_successor(client, route)).await == Ok(true)
+    }
+
+    async fn has_successor(&self, client: &Client, route: &Route) -> bool {
+        let mut servers = route.addresses();
+        if servers.is_empty() {
+            servers = self.connector.servers().hosts();
+        }
+        let Some(server) = servers.first() else { return false };
+        let Ok(Some(current)) = self.connector.credentials(server).await else { return false };
+        if current.username == client.client_config().username {
+            return false;
+        }
+
+        let opened = self.connector.open_any(&servers, Purpose::Data, Some(&current)).await;
+        let Ok(Socket { client, mut task }) = opened else { return false };
+        while_open(&mut task, request(&client, "INFO", &[], UNBOUNDED)).await.is_ok()
     }
 }

@@ -15,6 +15,7 @@ mod batch;
 mod reads;
 mod updates;
 mod limits;
+mod denials;
 mod server;
 mod pool_settings;
 pub(crate) mod url;

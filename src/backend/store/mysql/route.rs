@@ -5,16 +5,15 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sqlx::{
-    ConnectOptions, Connection, Executor, MySqlConnection, MySqlPool, Row,
-    mysql::MySqlConnectOptions,
-};
+use sqlx::{ConnectOptions, Connection, MySqlConnection, MySqlPool, mysql::MySqlConnectOptions};
 use tokio::time::timeout;
 
-use super::sql;
+use super::{sql, state};
 
 /// Leaves the call time to adopt the state row if a proxy queues the second connection.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+/// Ends before the denied call times out, which would close its connection.
+const ACCESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The source of the options for a new connection.
 pub(super) enum Route {
@@ -31,14 +30,15 @@ impl Route {
         }
     }
 
-    /// Whether the application's pool now logs in as another user than `connection` did.
-    pub(super) async fn has_other_user(&self, connection: &mut MySqlConnection) -> bool {
-        let Self::Pool(pool) = self else { return false };
-        let Ok(row) = connection.fetch_one("SELECT USER()").await else { return false };
-        let account = row.try_get_unchecked::<&str, _>(0).unwrap_or_default();
-        account
-            .rsplit_once('@')
-            .is_some_and(|(user, _)| user != pool.connect_options().get_username())
+    /// Whether a new connection has all the privileges that locks need.
+    pub(super) async fn grants_access(&self) -> bool {
+        let check = async {
+            let mut connection = self.options().connect().await?;
+            let checked = state::check_tables(&mut connection).await;
+            connection.close().await.ok();
+            checked
+        };
+        matches!(timeout(ACCESS_TIMEOUT, check).await, Ok(Ok(Some(_))))
     }
 
     /// Whether neither the state row nor a new connection leads to this connection's server.

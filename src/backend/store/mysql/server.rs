@@ -7,6 +7,7 @@ use sqlx::{Error, Executor, MySql, MySqlConnection};
 
 use super::{
     batch::{Members, Replies},
+    denials::Denials,
     error,
     limits::Limits,
     monitor::Monitor,
@@ -29,6 +30,7 @@ pub(super) struct Server {
     pub(super) role: Role,
     pub(super) monitor: Monitor,
     route: Route,
+    denials: Denials,
 }
 
 impl Server {
@@ -39,6 +41,7 @@ impl Server {
             role: Role::default(),
             monitor: Monitor::default(),
             route,
+            denials: Denials::default(),
         }
     }
 
@@ -105,7 +108,7 @@ impl Server {
         }
     }
 
-    /// Returns `None` if the statements were denied on a connection of a replaced user, which is then closed.
+    /// Returns `None` if the statements were denied on an outdated connection, which is then closed.
     async fn run_once<C: Send + Sync, T>(
         &self,
         urgency: Urgency,
@@ -145,10 +148,9 @@ impl Server {
             restore_settings_if_borrowed(&mut checkout).await;
         }
 
-        // 4. Keep or close the connection. The server keeps the sessions of a dropped user.
+        // 4. Keep or close the connection.
         let is_denied = result.as_ref().is_err_and(error::is_denied);
-        if is_denied && !checkout.is_new() && self.route.has_other_user(checkout.connection()).await
-        {
+        if is_denied && !checkout.is_new() && self.denials.should_reconnect(&self.route).await {
             if checkout.discard(&self.connections).await {
                 return Ok(None);
             }

@@ -83,6 +83,7 @@ pub(crate) async fn main() -> Outcome {
     tracing_subscriber::fmt().with_writer(io::stderr).with_max_level(Level::WARN).init();
     let setting = |name: &str| env::var(name).map_err(|error| format!("{name}: {error}"));
     let metrics = PrometheusBuilder::new().install_recorder()?;
+    #[allow(clippy::disallowed_methods, reason = "this task runs until the process ends")]
     tokio::spawn(limit_memory(metrics.clone()));
     // The service starts even if the lock servers are down. `/ready` fails until they are up.
     let locker = Locker::builder()

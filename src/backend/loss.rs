@@ -2,6 +2,7 @@
 
 use std::{
     fmt::Display,
+    mem,
     sync::{Arc, OnceLock, Weak},
     thread,
     time::Duration,
@@ -100,7 +101,7 @@ struct State {
     guard: GuardState,
     /// Whether a shutdown has cancelled work under the lock.
     is_interrupted: bool,
-    /// How often one of the guard's signals has resolved. Saturates.
+    /// How often one of the guard's signals has resolved since the loss, or before it. Saturates.
     resolutions: u8,
     /// How many closures, futures and tokens a loss would cancel. A lent guard counts until it ends.
     workers: u32,
@@ -177,9 +178,13 @@ impl State {
         self.role == Role::Leader && matches!(self.lost, Some(Reason::ShutDown))
     }
 
-    /// Returns the loss and its log, only once, and only if the lock has had a guard.
+    /// Returns the loss and its log, only once, and only if the lock has had a guard. A planned expiry
+    /// is reported again if it turns out [not to be planned](LossSignal::expect_extension).
     fn take_report(&mut self) -> Option<(Arc<LossLog>, Loss)> {
         let reason = self.lost?;
+        if self.is_planned {
+            return None;
+        }
         let Unlogged { log, lock } = self.unlogged.take()?;
         let effect = match self.role {
             Role::Leader => "lost leadership",
@@ -187,6 +192,9 @@ impl State {
             Role::ScheduledJob | Role::Plain => "lock lost",
         };
         self.is_planned = self.workers == 0 && log.is_unrenewed_expiry(reason, &self.terms);
+        if self.is_planned {
+            self.unlogged = Some(Unlogged { log: Arc::clone(&log), lock: lock.clone() });
+        }
         let Self { terms, is_planned, .. } = *self;
         Some((log, Loss { lock, effect, reason, terms, is_planned, failure: self.failure.take() }))
     }
@@ -245,6 +253,7 @@ impl LossSignal {
         let (listeners, report) = {
             let mut state = self.state();
             let reason = *state.lost.get_or_insert(reason);
+            state.resolutions = 0;
             let report = state.take_report();
             match &state.held {
                 Some(held) if state.is_planned || state.has_stepped_down() => held.end(),
@@ -337,6 +346,14 @@ impl LossSignal {
     pub(crate) fn add_worker(&self) {
         let mut state = self.state();
         state.workers = state.workers.saturating_add(1);
+    }
+
+    /// Records that the holder renews the lock by hand, and so has planned no expiry, not even a past one.
+    pub(crate) fn expect_extension(&self) {
+        self.add_worker();
+        if mem::take(&mut self.state().is_planned) {
+            self.notify(Reason::Expired);
+        }
     }
 
     pub(crate) fn is_planned(&self) -> bool {

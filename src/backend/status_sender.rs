@@ -70,10 +70,8 @@ impl StatusSender {
         );
         if !is_countdown && *to != NodeState::ShutDown {
             // The countdown and the cause of a quarantine that has ended would only mislead.
-            let from = match from {
-                NodeState::Quarantined { .. } => "quarantined".to_owned(),
-                _ => from.to_string(),
-            };
+            let was_quarantined = matches!(from, NodeState::Quarantined { .. });
+            let from = if was_quarantined { "quarantined".to_owned() } else { from.to_string() };
             tracing::info!(node = %self.name, %from, %to, "node changed state");
         }
     }

@@ -286,6 +286,7 @@ impl Session {
     ) -> Result<Option<Claim>> {
         let params = claim.lease.params;
         let mut predecessor = claim.enter(until).await?;
+        self.members.outage_log.end();
         if is_retry {
             // The cluster accepts writes again, so other failing calls can stop backing off.
             self.members.backoff.recover();

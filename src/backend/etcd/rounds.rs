@@ -201,6 +201,7 @@ impl Members {
         // A success after the first round shows that the cluster has recovered.
         if copy_number >= self.all.len() {
             self.backoff.recover();
+            self.outage_log.end();
         }
         Ok(Response { value, node: member.name.clone(), is_repeated: latest_copy > 0 })
     }

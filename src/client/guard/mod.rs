@@ -301,7 +301,7 @@ impl LockGuard {
     /// the keys.
     pub async fn extend(&mut self, ttl: Duration) -> Result<(), ExtendError> {
         let params = self.context.defaults.params(LockOptions::new().without_renewal().ttl(ttl))?;
-        self.loss().add_worker();
+        self.loss().expect_extension();
         let mut result = if self.loss().reason().is_some() {
             Err(ExtendError::Lost { nodes: None })
         } else if is_in_runtime() {

@@ -75,7 +75,12 @@ impl Locker {
             let refusal = match self.acquire_with_params(name, &params).await {
                 Ok(guard) => return Ok(Tried::Acquired(guard)),
                 Err(error) if error.is_contended() => error,
-                Err(error) => return Err(error.waited(self.clock.now().since(called))),
+                Err(error) => {
+                    if deadline > called {
+                        self.backend_for(name).outage_log().gave_up(&error);
+                    }
+                    return Err(error.waited(self.clock.now().since(called)));
+                }
             };
 
             // `abandoned` has the owner IDs of this client's failed attempts, which may still hold the

@@ -212,10 +212,13 @@ fn standby_logs_its_wait_and_its_election() {
 #[test]
 fn cron_logs_its_time_zone_and_next_run() {
     let fleet = Fleet::start(1);
-    for (zone, expected, has_hint) in
-        [("UTC", "T03:00:00+00:00", true), ("Asia/Tokyo", "T03:00:00+09:00", false)]
-    {
-        let mut cron = quorumlock(&fleet, &["cron", "--tz", zone, "job", "0 3 * * *", "true"]);
+    for (options, zone, expected, has_hint) in [
+        (&[][..], "UTC", "T03:00:00+00:00", true),
+        (&["--tz", "UTC"], "UTC", "T03:00:00+00:00", false),
+        (&["--tz", "Asia/Tokyo"], "Asia/Tokyo", "T03:00:00+09:00", false),
+    ] {
+        let mut cron =
+            quorumlock(&fleet, &[&["cron"], options, &["job", "0 3 * * *", "true"]].concat());
         let mut cron = cron.env("TZ", "Asia/Tokyo").stderr(Stdio::piped()).spawn().unwrap();
         let line = BufReader::new(cron.stderr.take().unwrap()).lines().next().unwrap().unwrap();
         cron.kill().unwrap();

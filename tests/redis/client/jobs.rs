@@ -96,7 +96,7 @@ async fn balancing_reads_no_ttls() {
     let (started, mut terms) = tokio::sync::watch::channel(0);
     let leading = locker.lead_partitions("orders", 100, async |_, _| {
         started.send_modify(|terms| *terms += 1);
-        std::future::pending().await
+        std::future::pending::<()>().await;
     });
 
     let one_round = async {

@@ -2,11 +2,15 @@
 
 use std::{convert::Infallible, future::pending, time::Duration};
 
+use futures::future::BoxFuture;
 use quorumlock::{
-    LockOptions, Locker, Partitions, Schedule,
+    LockOptions, Locker, Partitions, RunError, Schedule,
     sim::{LinkFaults, SimClient, SimCluster},
 };
-use tokio::{task::JoinSet, time::sleep};
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 
 use crate::{
     fixture::process,
@@ -93,5 +97,57 @@ async fn calls_that_give_up_cause_one_warning_for_each_outage() {
         };
         tokio::join!(cut_off(&processes, MINUTE), calls);
         drop(locker.acquire("r").await.unwrap());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_kind_of_caller_reports_a_lasting_outage_but_no_series_of_brief_ones() {
+    type Caller = fn(Locker) -> BoxFuture<'static, ()>;
+    let callers: [Caller; 4] = [
+        |locker| Box::pin(async move { drop(locker.lead_with("taken", async |_| ()).await) }),
+        |locker| {
+            let run = async |_: &_, _| Ok::<_, Infallible>(());
+            Box::pin(
+                async move { drop(locker.schedule("job", Schedule::every(SECS(15)), run).await) },
+            )
+        },
+        |locker| {
+            Box::pin(async move {
+                loop {
+                    drop(timeout(SECS(3), locker.acquire("r")).await);
+                    sleep(SECS(11)).await;
+                }
+            })
+        },
+        |locker| {
+            let locker = locker.with_options(LockOptions::new().wait_timeout(SECS(3)));
+            Box::pin(async move {
+                loop {
+                    drop(locker.try_run("r", async |_| Ok::<_, RunError>(())).await);
+                    sleep(SECS(100)).await;
+                }
+            })
+        },
+    ];
+    for (index, caller) in callers.into_iter().enumerate() {
+        let warnings = Logs::default();
+        let _logging = warnings.capture_warnings();
+        let cluster = SimCluster::new(3);
+        let _taken = process(&cluster).await.1.acquire("taken").await.unwrap();
+        let (process, locker) = process(&cluster).await;
+        let processes = [process];
+        let faults = async {
+            for _ in 0..10 {
+                sleep(SECS(4)).await;
+                cut_off(&processes, SECS(2)).await;
+            }
+            sleep(SECS(20)).await;
+            assert_eq!(warnings.messages(), [""; 0], "caller {index}");
+            cut_off(&processes, MINUTE).await;
+        };
+        tokio::select! {
+            () = caller(locker) => panic!("caller {index} has ended"),
+            () = faults => assert_eq!(warnings.messages().len(), 1, "caller {index}"),
+        }
     }
 }

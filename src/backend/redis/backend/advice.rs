@@ -40,7 +40,11 @@ pub(super) fn add_to(mut nodes: Vec<Diagnosis>, settings: &Settings) -> Vec<Diag
             node.warnings.extend(failover_time::warning(down_after, settings.ttl));
         }
         if let Some(timeout) = node.cluster_node_timeout {
-            node.warnings.extend(failover_time::cluster_warning(timeout, settings.ttl));
+            node.warnings.extend(failover_time::cluster_warning(
+                timeout,
+                settings.ttl,
+                settings.max_ttl,
+            ));
         }
 
         for finding in node.problems.iter_mut().chain(&mut node.warnings) {

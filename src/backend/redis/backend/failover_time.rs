@@ -45,7 +45,11 @@ pub(super) fn warning(down_after: Duration, ttl: Duration) -> Option<String> {
 }
 
 /// Returns a diagnostic warning if a Cluster with this `cluster-node-timeout` fails over too late for `ttl`.
-pub(super) fn cluster_warning(node_timeout: Duration, ttl: Duration) -> Option<String> {
+pub(super) fn cluster_warning(
+    node_timeout: Duration,
+    ttl: Duration,
+    max_ttl: Option<Duration>,
+) -> Option<String> {
     let needed_ttl = cluster_outage(node_timeout).saturating_mul(LIBRARY_TTL_PER_OUTAGE);
     if ttl >= needed_ttl {
         return None;
@@ -57,20 +61,23 @@ pub(super) fn cluster_warning(node_timeout: Duration, ttl: Duration) -> Option<S
         remedies.push(format!("run `CONFIG SET cluster-node-timeout {advised}` on every node"));
     }
     let outage = cluster_outage(node_timeout.min(ADVISED_NODE_TIMEOUT));
-    let ttl_seconds = |factor: u32| outage.saturating_mul(factor).as_secs_f64().ceil();
-    if ttl < outage.saturating_mul(LIBRARY_TTL_PER_OUTAGE) {
-        let seconds = ttl_seconds(LIBRARY_TTL_PER_OUTAGE);
-        remedies.push(format!("use a TTL and max_ttl of at least {seconds} s"));
+    let for_library = outage.saturating_mul(LIBRARY_TTL_PER_OUTAGE);
+    let for_commands = outage.saturating_mul(TTL_PER_OUTAGE);
+    let seconds = for_commands.as_secs_f64().ceil();
+    if ttl < for_library {
+        remedies.push(format!("use a TTL of {seconds} s"));
+    } else if ttl < for_commands {
+        remedies.push(format!("pass `--ttl {seconds}s` to any commands of the CLI"));
+    }
+    if max_ttl.unwrap_or(ttl) < for_commands {
+        remedies.push(format!("for that TTL, set max_ttl to {seconds} s in every program"));
     }
 
-    let seconds = ttl_seconds(TTL_PER_OUTAGE);
     Some(format!(
-        "cluster-node-timeout is {}, so a crash of a master can end locks whose TTL is below {} s. \
-         Commands of the CLI need `--ttl {seconds}s` and a matching max_ttl in every program, in \
-         addition to this fix: {}",
+        "cluster-node-timeout is {}, so a crash of a master can end locks whose TTL is below {} s: {}",
         node_timeout.as_millis(),
         needed_ttl.as_secs_f64().ceil(),
-        remedies.join(", and ")
+        remedies.join("; ")
     ))
 }
 
@@ -91,9 +98,9 @@ mod tests {
         assert_eq!(warning(seconds(1), seconds(10)), None);
         assert_eq!(warning(seconds(5), seconds(21)), None);
 
-        let text = cluster_warning(seconds(15), seconds(10)).unwrap();
+        let text = cluster_warning(seconds(15), seconds(10), None).unwrap();
         assert!(text.contains("timeout 2000`") && text.contains("--ttl 15s"), "{text}");
-        assert_eq!(cluster_warning(seconds(2), seconds(10)), None);
+        assert_eq!(cluster_warning(seconds(2), seconds(10), None), None);
     }
 
     #[test]
@@ -101,9 +108,13 @@ mod tests {
         let seconds = Duration::from_secs;
         assert!(!warning(seconds(30), seconds(10)).unwrap().contains("--ttl"));
         assert!(!warning(seconds(1), seconds(3)).unwrap().contains("SENTINEL SET"));
-        assert!(!cluster_warning(seconds(15), seconds(10)).unwrap().contains("at least 10 s"));
+        assert!(
+            !cluster_warning(seconds(15), seconds(10), Some(seconds(15)))
+                .unwrap()
+                .contains("max_ttl")
+        );
 
-        let text = cluster_warning(seconds(2), seconds(5)).unwrap();
-        assert!(text.contains("at least 10 s") && !text.contains("CONFIG SET"), "{text}");
+        let text = cluster_warning(seconds(2), seconds(5), None).unwrap();
+        assert!(text.contains("a TTL of 15 s") && !text.contains("CONFIG SET"), "{text}");
     }
 }

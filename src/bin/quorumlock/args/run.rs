@@ -160,11 +160,11 @@ pub(crate) struct Task {
 #[command(override_usage = "quorumlock cron [OPTIONS] <NAME> <SCHEDULE> <COMMAND>...
        quorumlock cron [OPTIONS] --next <NUMBER> <SCHEDULE>")]
 pub(crate) struct Cron {
-    /// Time zone of the schedule, such as Europe/Berlin; a CRON_TZ= prefix takes precedence
+    /// Time zone of the schedule, such as Europe/Berlin; a CRON_TZ= prefix takes precedence [default: UTC]
     ///
     /// The variable TZ and the time zone of this machine are ignored.
-    #[arg(long, value_name = "ZONE", default_value = "UTC")]
-    pub(crate) tz: String,
+    #[arg(long, value_name = "ZONE")]
+    pub(crate) tz: Option<String>,
     /// How late a missed run may still start
     ///
     /// Values below 5s count as 5s.
@@ -212,6 +212,10 @@ pub(crate) struct Cron {
 }
 
 impl Cron {
+    pub(crate) fn zone(&self) -> &str {
+        self.tz.as_deref().unwrap_or("UTC")
+    }
+
     /// With `--next`, a single argument is the schedule.
     pub(crate) fn expression(&self) -> &str {
         self.schedule.as_ref().unwrap_or(&self.name)

@@ -20,7 +20,7 @@ const MAX_SHEBANG: u64 = 256;
 const MAX_DEPTH: u8 = 4;
 const NO_SHELL: &str = "; the command runs without a shell: remove the quotes, or use sh -c";
 const CRLF: &str = "the script has Windows line ends (CRLF), so its interpreter is not found; \
-    convert it with dos2unix, or with sed -i 's/\\r$//'";
+    convert it with `dos2unix FILE` or `sed -i 's/\\r$//' FILE`";
 
 /// Fails with the exit status that starting the command would produce.
 pub(crate) fn check_command(command: &[OsString]) -> Result<(), Failure> {

@@ -33,11 +33,15 @@ pub(super) fn warn_of_long_ttl(fleet: &Fleet, ttl: Duration) {
 /// Returns the length of `period`, after a note if it may have been meant in months.
 pub(super) fn length_of(period: Period, option: &str) -> Duration {
     if period.is_ambiguous {
-        note(&format!(
-            "{option} reads M as minutes, not months; write m for minutes, or use days, as in 30d"
-        ));
+        note_minutes(option);
     }
     period.length
+}
+
+pub(super) fn note_minutes(option: &str) {
+    note(&format!(
+        "{option} reads M as minutes, not months; write m for minutes, or use days, as in 30d"
+    ));
 }
 
 /// Explains why a contended lock was not acquired.

@@ -5,9 +5,10 @@ use std::{env, time::SystemTime};
 use jiff::{Timestamp, tz::TimeZone};
 use quorumlock::Schedule;
 
-use super::messages::length_of;
+use super::messages::{length_of, note_minutes};
 use crate::{
     args::Cron,
+    duration::has_capital_m,
     exit::End,
     output::{
         failure::{Failure, note},
@@ -19,8 +20,11 @@ use crate::{
 const FORMAT: &str = "%Y-%m-%dT%H:%M:%S%.f%:z %a";
 
 pub(super) fn schedule(cron: &Cron) -> Result<Schedule, Failure> {
-    let schedule = Schedule::cron(cron.expression(), &cron.tz)
+    let schedule = Schedule::cron(cron.expression(), cron.zone())
         .map_err(|error| Failure::new(End::Usage, &error))?;
+    if is_interval(cron) && has_capital_m(cron.expression()) {
+        note_minutes("@every");
+    }
     let catch_up = length_of(cron.catch_up, "--catch-up");
     let schedule = schedule.catch_up(catch_up).jitter(cron.jitter).attempts(cron.attempts);
     Ok(match cron.total_attempts {
@@ -48,25 +52,31 @@ pub(crate) fn print(cron: &Cron, count: u16) -> Result<End, Failure> {
 /// Describes the time zone and the next run, for the log of a scheduler that starts.
 pub(super) fn next_run(cron: &Cron, schedule: &Schedule) -> Result<String, Failure> {
     let zone = time_zone(cron, schedule)?;
-    let zone_name = zone.iana_name().unwrap_or(&cron.tz).to_owned();
+    let zone_name = zone.iana_name().unwrap_or(cron.zone()).to_owned();
     let next = coming_times(schedule, zone).next().unwrap_or_else(|| "never".to_owned());
-    let line = format!("{} is scheduled in the time zone {zone_name}; next run: {next}", cron.name);
+    let mut line = format!(
+        "{} is scheduled in the time zone {zone_name}; next run: {next}, or now if one was missed",
+        cron.name
+    );
 
-    let variable = env::var("TZ").unwrap_or_default();
-    let variable = variable.trim_start_matches(':');
-    let is_ignored = zone_name == "UTC" && !["", "UTC", "Etc/UTC"].contains(&variable);
-    Ok(if is_ignored {
-        format!("{line}; TZ is ignored, so pass --tz to change the zone")
-    } else {
-        line
-    })
+    let has_zone = cron.tz.is_some() || cron.expression().contains("TZ=");
+    let is_variable_set =
+        env::var("TZ").is_ok_and(|zone| !zone.is_empty() && !zone.contains("UTC"));
+    if is_variable_set && !has_zone && !is_interval(cron) {
+        line.push_str("; TZ is ignored, so pass --tz to change the zone");
+    }
+    Ok(line)
+}
+
+fn is_interval(cron: &Cron) -> bool {
+    cron.expression().contains("@every")
 }
 
 fn time_zone(cron: &Cron, schedule: &Schedule) -> Result<TimeZone, Failure> {
     let text = schedule.to_string();
     // An interval has no time zone of its own.
     let own_zone = text.strip_prefix("CRON_TZ=").and_then(|rest| rest.split(' ').next());
-    TimeZone::get(own_zone.unwrap_or(cron.tz.trim()))
+    TimeZone::get(own_zone.unwrap_or(cron.zone().trim()))
         .map_err(|error| Failure::new(End::Usage, &error))
 }
 

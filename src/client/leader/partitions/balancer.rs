@@ -144,11 +144,11 @@ impl Balancer {
         self.warn_of_blocked_terms();
 
         // 2. Become or stay a member.
-        let mut outage = None;
+        let mut has_outage = false;
         let join = match self.stay_a_member().await? {
             Joined::Now => Join::New,
             Joined::Not(error) if is_outage(&error) => {
-                outage = Some(error);
+                has_outage = true;
                 Join::Failed
             }
             Joined::Already | Joined::Not(_) => Join::Unchanged,
@@ -158,15 +158,14 @@ impl Balancer {
         if self.planner.begin_round(Status { is_ready: self.locker.is_ready(), join }) {
             match self.balance().await {
                 Ok(()) => {}
-                Err(error) if error.is_retryable() => outage = Some(error).filter(is_outage),
+                Err(error) if error.is_retryable() => has_outage = is_outage(&error),
                 Err(error) => return Err(error),
             }
         }
 
         // 4. Report what kept the replica from its plan.
-        if let Some(error) = &outage {
+        if has_outage {
             self.planner.record_outage();
-            self.locker.backend.outage_log().attempt_failed(error);
         }
         self.report();
 

@@ -115,11 +115,12 @@ impl Locker {
     /// per further failing replica. A partition that fails on every replica is retried less often,
     /// unless there is only one replica, so it can take 25 s to resume after an outage.
     ///
-    /// If a replica leaves within a minute of joining, even gracefully, the older replicas count no
-    /// newcomer for 30 s, and may lead most partitions meanwhile. If a later replica also leaves early
-    /// within ten minutes, they log a warning, and a new replica gets its share only after 70 s.
+    /// If a replica leaves within 70 s of joining, even gracefully, the older replicas count no newcomer
+    /// for 30 s. If a later replica also leaves early within ten minutes, they log a warning, and for
+    /// ten minutes a new replica gets its share only after about 75 s. During a rollout in either
+    /// period, one older replica can briefly lead all partitions.
     ///
-    /// Apart from the 4 s, these times include the default TTL, and grow with a longer one.
+    /// Apart from the 4 s and the ten minutes, these times grow with the TTL, and are for its default.
     ///
     /// # Uneven shares
     ///

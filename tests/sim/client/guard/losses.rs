@@ -106,11 +106,13 @@ async fn expiry_without_renewal_is_a_loss_only_after_extend() {
             let _throttle = unrenewed.acquire("throttle:1").await.unwrap();
             let mut extended = unrenewed.acquire("steps:1").await.unwrap();
             extended.extend(10 * SECOND).await.unwrap();
+            let mut too_late = unrenewed.acquire("steps:2").await.unwrap();
             sleep(MINUTE).await;
+            too_late.extend(10 * SECOND).await.unwrap_err();
         })
         .await;
-        assert_eq!(series, [r#"quorumlock_lost_total{lock="steps",reason="expired"} 1"#]);
-        let [warning] = &warnings[..] else { panic!("{warnings:?}") };
+        assert_eq!(series, [r#"quorumlock_lost_total{lock="steps",reason="expired"} 2"#]);
+        let [warning, _] = &warnings[..] else { panic!("{warnings:?}") };
         assert!(warning.contains("steps:1") && warning.contains("extend more often"), "{warning}");
     }
 }

@@ -42,10 +42,13 @@ pub(crate) fn print(
         println!("FAILED: a guarantee was broken");
         ExitCode::FAILURE
     } else if chaos::is_starved(history) {
-        println!("INCONCLUSIVE: the clients were starved of CPU");
+        println!(
+            "INCONCLUSIVE: the clients were starved of CPU, which can hide a violation; stop other \
+             programs, such as builds, and run docker/chaos again"
+        );
         ExitCode::from(69)
     } else if summary.stale_writes == 0 {
-        println!("INCONCLUSIVE: no holder was frozen before its write");
+        println!("INCONCLUSIVE: no holder was frozen before its write; run docker/chaos again");
         ExitCode::from(69)
     } else {
         println!(

@@ -167,10 +167,15 @@ impl History {
         self.success.is_some_and(|done| done.at == at)
     }
 
+    /// Whether the latest attempt at the occurrence `at` has no outcome yet.
+    pub(crate) fn has_open_attempt(&self, at: u64) -> bool {
+        let is_running = self.run.as_ref().is_some_and(|run| run.outcome == JobOutcome::Running);
+        is_running && self.latest == Some(at)
+    }
+
     /// Whether the occurrence `at` has started once, and has no outcome yet.
     pub(crate) fn is_in_first_attempt(&self, at: u64) -> bool {
-        let is_running = self.run.as_ref().is_some_and(|run| run.outcome == JobOutcome::Running);
-        is_running && self.latest == Some(at) && self.starts == 1
+        self.has_open_attempt(at) && self.starts == 1
     }
 
     /// Whether the occurrence `at` has succeeded, and its completion record may have expired since.

@@ -16,10 +16,13 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::Scheduler;
-use crate::client::{
-    guard::fenced_guard::FencedGuard,
-    jobs::schedule::Occurrence,
-    locker::{JOB_POLL_INTERVAL, Locker, contention::Tried},
+use crate::{
+    backend::interface::RecordKind,
+    client::{
+        guard::fenced_guard::FencedGuard,
+        jobs::{history::History, schedule::Occurrence},
+        locker::{JOB_POLL_INTERVAL, Locker, contention::Tried},
+    },
 };
 
 /// Within this time, every standby has read a change of the records, and has acted on it.
@@ -39,6 +42,10 @@ impl Scheduler<'_> {
         locker: &Locker,
         occurrence: Occurrence,
     ) -> Option<FencedGuard> {
+        // The attempt may be that of this replica's crashed predecessor.
+        if self.first_seen_at.is_none() && self.finds_open_attempt(occurrence).await {
+            self.defer_to_standbys(occurrence).await;
+        }
         loop {
             match locker.acquire_unless_held(self.name, locker.clock.now()).await {
                 Ok(Tried::Acquired(guard)) => return Some(guard),
@@ -50,11 +57,13 @@ impl Scheduler<'_> {
             if !self.next_poll_shows_first_attempt(occurrence).await {
                 return None;
             }
-            // The attempt may be that of this replica's crashed predecessor.
-            if self.first_seen_at.is_none() {
-                self.defer_to_standbys(occurrence).await;
-            }
         }
+    }
+
+    /// Reads the history at once, because the first poll of a new replica is an interval away.
+    async fn finds_open_attempt(&self, occurrence: Occurrence) -> bool {
+        let stored = self.locker.backend.read_state(RecordKind::History, self.name).await;
+        stored.is_ok_and(|record| History::parse(record).has_open_attempt(occurrence.at))
     }
 
     /// Waits until the first attempt has lost its lock, and the standbys have had time to take it.

@@ -147,7 +147,8 @@ async fn drain_finishes_the_run_or_hands_it_over_at_its_limit() {
     for (stop, limit, returns, expected) in [
         (50, 30, 50, &[(100, 100)][..]),
         (105, 30, 120, &[(100, 100)]),
-        (105, 5, 110, &[(100, 100), (100, 110)]),
+        // A replica that has just started gives any standbys 3 s to retry.
+        (105, 5, 110, &[(100, 100), (100, 113)]),
     ] {
         let job = Job::new(Schedule::every(SECS(100)).drain_timeout(SECS(limit))).await;
         let job = Job { behaviour: |_| (SECS(20), Ok(())), ..job };

@@ -205,7 +205,7 @@ async fn history_survives_a_rolling_restart_during_a_long_run() {
     }
     first.locker.shutdown().await;
     job.replica(0).await;
-    assert_eq!(job.starts_by(300).await, [(200, 200), (200, 294)]);
+    assert_eq!(job.starts_by(300).await, [(200, 200), (200, 297)]);
 }
 
 #[tokio::test(start_paused = true)]

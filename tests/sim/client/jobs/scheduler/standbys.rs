@@ -116,7 +116,8 @@ impl Replicas {
 
 #[tokio::test(start_paused = true)]
 async fn restarted_replica_lets_another_retry_first() {
-    for delay in [1, 2, 5].map(SECS) {
+    // After 10 s, the lock has expired.
+    for delay in [1_000, 2_000, 5_000, 10_100, 10_900].map(MS) {
         let mut replicas = Replicas::three(HOUR).await;
         replicas.processes[replicas.starter(0).await].kill();
         sleep(delay).await;
@@ -126,10 +127,15 @@ async fn restarted_replica_lets_another_retry_first() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replica_that_fails_after_its_period_leaves_the_next_occurrence_to_another() {
-    for duration in [61, 75].map(SECS) {
+async fn replica_that_fails_late_leaves_the_next_occurrence_to_another() {
+    for duration in [57_500, 59_500, 61_000, 75_000].map(MS) {
         let replicas = Replicas::three(duration).await;
-        assert_ne!(replicas.starter(0).await, replicas.starter(1).await, "{duration:?}");
+        let first = replicas.starter(0).await;
+        // The failed replica would win a race.
+        for (_, process) in replicas.processes.iter().enumerate().filter(|(i, _)| *i != first) {
+            set_round_trip(&replicas.cluster, process, 20);
+        }
+        assert_ne!(replicas.starter(1).await, first, "{duration:?}");
     }
 }
 

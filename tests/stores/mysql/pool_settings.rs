@@ -1,8 +1,11 @@
 //! A store with the settings of a sqlx pool.
 
-use futures::future::join_all;
+use futures::{TryFutureExt, future::join_all};
 use quorumlock::conformance::internal::{eventually, renewed};
-use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
+use sqlx::{
+    Executor,
+    mysql::{MySqlConnectOptions, MySqlPoolOptions, MySqlSslMode},
+};
 
 use super::*;
 use crate::support::timing::{LIMIT, MS};
@@ -50,10 +53,15 @@ async fn dropped_user_is_replaced_and_keeps_its_locks() {
         ));
         server.url().parse::<MySqlConnectOptions>().unwrap().username(user).password("secret")
     };
-    let stores: [fn(&MySqlPool) -> MySqlStore; 2] =
-        [MySqlStore::with_settings_of, |pool| MySqlStore::from_pool(pool.clone())];
-    for store in stores {
-        let pool = MySqlPool::connect_lazy_with(login("first"));
+    let with_settings_of: fn(&MySqlPool) -> MySqlStore = MySqlStore::with_settings_of;
+    let from_pool: fn(&MySqlPool) -> MySqlStore = |pool| MySqlStore::from_pool(pool.clone());
+    // The hook selects the database if the login does not.
+    let hooked = MySqlPoolOptions::new()
+        .after_connect(|connection, _| Box::pin(connection.execute("USE app").map_ok(drop)));
+    for (store, database) in
+        [(with_settings_of, "app"), (from_pool, "app"), (from_pool, "information_schema")]
+    {
+        let pool = hooked.clone().connect_lazy_with(login("first").database(database));
         let settings = Locker::builder().store(store(&pool));
         let locker = settings.ttl(LIMIT).renew_every(MS(200)).connect().await.unwrap();
         let guard = locker.acquire("held").await.unwrap();
@@ -65,7 +73,7 @@ async fn dropped_user_is_replaced_and_keeps_its_locks() {
         };
         use_all_connections().await;
 
-        pool.set_connect_options(login("second"));
+        pool.set_connect_options(login("second").database(database));
         server.sql("DROP USER first");
         use_all_connections().await;
         renewed(&guard).await;

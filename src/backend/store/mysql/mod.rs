@@ -172,7 +172,7 @@ impl MySqlStore {
     #[must_use]
     pub fn from_pool(pool: MySqlPool) -> Self {
         let lookups = lookup_timer(&pool.connect_options());
-        Self::new(Connections::Shared(SharedPool::new(pool.clone())), Route::Pool(pool), lookups)
+        Self::new(Connections::Shared(SharedPool::new(pool.clone())), Route::Lender(pool), lookups)
     }
 
     /// Accepts a writable server that replicates from another one, as a primary does in circular

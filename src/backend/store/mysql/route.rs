@@ -20,25 +20,36 @@ pub(super) enum Route {
     Fixed(Arc<MySqlConnectOptions>),
     /// The application can change a pool's options.
     Pool(MySqlPool),
+    /// A pool that lends its connections. Its hooks may select the database or a role.
+    Lender(MySqlPool),
 }
 
 impl Route {
     pub(super) fn options(&self) -> Arc<MySqlConnectOptions> {
         match self {
             Self::Fixed(options) => Arc::clone(options),
-            Self::Pool(pool) => pool.connect_options(),
+            Self::Pool(pool) | Self::Lender(pool) => pool.connect_options(),
         }
     }
 
     /// Whether a new connection has all the privileges that locks need.
     pub(super) async fn grants_access(&self) -> bool {
         let check = async {
-            let mut connection = self.options().connect().await?;
+            let mut connection = self.connect().await?;
             let checked = state::check_tables(&mut connection).await;
             connection.close().await.ok();
             checked
         };
         matches!(timeout(ACCESS_TIMEOUT, check).await, Ok(Ok(Some(_))))
+    }
+
+    /// Opens a connection like those that the store uses.
+    async fn connect(&self) -> sqlx::Result<MySqlConnection> {
+        let Self::Lender(pool) = self else { return self.options().connect().await };
+        // The application's pool would return one of its old connections.
+        let options = Arc::unwrap_or_clone(self.options());
+        let empty_pool = pool.options().clone().min_connections(0).connect_lazy_with(options);
+        Ok(empty_pool.acquire().await?.detach())
     }
 
     /// Whether neither the state row nor a new connection leads to this connection's server.

@@ -68,6 +68,11 @@ fn capital_m_is_explained() {
         assert!(output.status.success(), "{output:?}");
         assert_eq!(stderr(&output).contains("not months"), has_note, "{output:?}");
     }
+
+    let preview = |schedule| run(&fleet, &["cron", "--next", "1", schedule]);
+    assert!(stderr(&preview("@every 1M")).contains("720h"));
+    assert!(preview("@every 720h").status.success());
+    assert!(run(&fleet, &["run", "--once-per", "720h", "job", "true"]).status.success());
 }
 
 #[test]

@@ -40,7 +40,7 @@ pub(super) fn length_of(period: Period, option: &str) -> Duration {
 
 pub(super) fn note_minutes(option: &str) {
     note(&format!(
-        "{option} reads M as minutes, not months; write m for minutes, or use days, as in 30d"
+        "{option} reads M as minutes, not months; write m for minutes, or 720h for 30 days"
     ));
 }
 

@@ -61,7 +61,7 @@ pub(super) fn next_run(cron: &Cron, schedule: &Schedule) -> Result<String, Failu
 
     let has_zone = cron.tz.is_some() || cron.expression().contains("TZ=");
     let is_variable_set =
-        env::var("TZ").is_ok_and(|zone| !zone.is_empty() && !zone.contains("UTC"));
+        env::var("TZ").is_ok_and(|zone| !zone.is_empty() && !zone.ends_with("UTC"));
     if is_variable_set && !has_zone && !is_interval(cron) {
         line.push_str("; TZ is ignored, so pass --tz to change the zone");
     }

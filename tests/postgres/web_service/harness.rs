@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use quorumlock::Locker;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -73,8 +74,10 @@ impl Deployment {
     }
 
     /// Makes later replicas keep their locks in the database instead of Redis.
-    pub(super) fn lock_in_the_database(&mut self) {
+    pub(super) async fn lock_in_the_database(&mut self) {
         self.lock_url = self.postgres.url();
+        // Installs the schema. With `existing_fleet()`, a replica would quarantine it for a minute.
+        Locker::open(&self.lock_url).await.unwrap().shutdown().await;
     }
 
     pub(super) fn start_redis(&self) -> Process {

@@ -164,7 +164,7 @@ impl Scheduler<'_> {
         // The waiters leave the queue when the period ends. Unless they have time to return, a
         // replica that always fails shortly before then would get every occurrence.
         if let Some(overrun) = self.now().checked_sub(occurrence.next) {
-            let head_start = occurrence.backoff(0).min(HEAD_START);
+            let head_start = self.schedule.current(self.now()).backoff(0).min(HEAD_START);
             self.sleep(head_start.saturating_sub(Duration::from_millis(overrun))).await?;
         }
         Ok(())

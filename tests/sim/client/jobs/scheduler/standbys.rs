@@ -139,6 +139,16 @@ async fn replica_that_fails_late_leaves_the_next_occurrence_to_another() {
     }
 }
 
+#[cfg(feature = "cron")]
+#[tokio::test(start_paused = true)]
+async fn late_failure_does_not_skip_a_brief_period() {
+    let job = Job::new(Schedule::cron("0,1 * * * * *", "UTC").unwrap()).await;
+    let behaviour = |run| if run == 1 { (SECS(58), Err("failed")) } else { (MS(10), Ok(())) };
+    let job = Job { behaviour, ..job };
+    job.replica(0).await;
+    assert_eq!(job.starts_by(130).await, [(60, 60), (61, 61), (120, 120), (121, 121)]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn job_gets_its_turn_among_other_waiters() {
     let job = Job::new(Schedule::every(SECS(100))).await;

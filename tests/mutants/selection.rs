@@ -31,7 +31,8 @@ pub(crate) fn selection(mutations: &[Mutation<'_>]) -> Vec<usize> {
 /// Returns the mutants whose code, rule or killing test is in one of the files.
 fn touched_by(mutations: &[Mutation<'_>], files: &str) -> BTreeSet<usize> {
     // The list of killers names every mutant.
-    let others = files.lines().filter(|file| *file != catalog::KILLERS && !file.ends_with(".md"));
+    let is_page = |file: &str| Path::new(file).extension().is_some_and(|ending| ending == "md");
+    let others = files.lines().filter(|file| *file != catalog::KILLERS && !is_page(file));
     // A deleted file has no text.
     let texts: Vec<_> =
         others.filter_map(|file| fs::read_to_string(root().join(file)).ok()).collect();

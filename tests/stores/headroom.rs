@@ -252,7 +252,7 @@ async fn partial_sets_do_not_wait_for_each_other() {
         let names = (0..64).map(|index| format!("{set}-{index}"));
         drop(locker.acquire_all(names).await.unwrap());
     };
-    join_all((0..6).map(work)).await;
+    join_all((0..10).map(work)).await;
 }
 
 #[tokio::test(start_paused = true)]

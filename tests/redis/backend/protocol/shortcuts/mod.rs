@@ -14,7 +14,7 @@ use self::{
 };
 
 /// The numbers of sequences. The short run suffices for the mutants.
-const SHORT: u32 = 60;
+const SHORT: u32 = 120;
 const FULL: u32 = 400;
 
 type Run = fn(&Side, &Group, &str) -> Vec<String>;

@@ -54,6 +54,8 @@ async fn attempts(period: Duration, failure: Failure, stagger: Duration) -> Vec<
 async fn another_replica_retries_first() {
     let cases = [
         (SECS(5), Failure::Error),
+        (SECS(9), Failure::Error),
+        (SECS(10), Failure::Error),
         (SECS(30), Failure::Error),
         (MINUTE, Failure::Error),
         (MINUTE, Failure::MaxHold),
@@ -82,6 +84,8 @@ impl Replicas {
         let starts = watch::Sender::default();
         let mut replicas =
             Self { cluster: SimCluster::new(3), starts, duration, processes: Vec::new() };
+        // Their polls then come shortly before each occurrence, and 1.7 s after it.
+        sleep(MS(700)).await;
         for _ in 0..3 {
             replicas.add().await;
         }
@@ -128,7 +132,7 @@ async fn restarted_replica_lets_another_retry_first() {
 
 #[tokio::test(start_paused = true)]
 async fn replica_that_fails_late_leaves_the_next_occurrence_to_another() {
-    for duration in [57_500, 59_500, 61_000, 75_000].map(MS) {
+    for duration in [57_500, 59_500, 61_100, 75_000].map(MS) {
         let replicas = Replicas::three(duration).await;
         let first = replicas.starter(0).await;
         // The failed replica would win a race.

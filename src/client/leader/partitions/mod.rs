@@ -96,7 +96,7 @@ impl Locker {
     /// Synchronous calls belong in `spawn_blocking` or `block_in_place`. Such work outlives a
     /// cancellation, so it must check [`is_stop_requested`](PartitionGuard::is_stop_requested). Move
     /// a clone of the guard into `spawn_blocking`, which keeps the lock until that clone is dropped.
-    /// After a [shutdown](Self::shutdown#running-work), the lock lasts only until it expires.
+    /// After a [shutdown](Self::shutdown), the lock lasts only until it expires.
     ///
     /// Work that blocks its thread in any other way also keeps its lock. The client warns about it
     /// after the drain timeout or the TTL, whichever is longer, and moves another partition in its

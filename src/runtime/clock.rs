@@ -8,8 +8,17 @@
 //! Each decision reads the clock once. Timers do not advance during a suspend, so a task that waits
 //! for a loss polls the clock every 100 ms. The memory store uses tokio's clock instead, so that it
 //! follows paused time.
+//!
+//! A thread can be preempted between any two readings, so no result adds or subtracts readings of
+//! different clocks. Virtual time is converted through one fixed [`Anchor`] instead.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    sync::OnceLock,
+    time::{Duration, Instant, SystemTime},
+};
+
+/// How often a clock that counts suspend is polled, because timers do not advance during it.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Nanoseconds since an arbitrary origin that is fixed for the process. This covers five centuries
 /// at half the size of a `Duration`, which matters because each held lock stores several.
@@ -60,7 +69,7 @@ pub(crate) enum Clock {
     System,
     /// tokio's clock, which tests can pause. It excludes suspend, so it only suits a store in this process.
     Tokio,
-    /// The clock of this machine, plus any time by which a test has advanced tokio's clock.
+    /// The clock of this machine, or tokio's clock once a test has advanced it further.
     Latest,
     /// The clock of a simulated machine.
     #[cfg(feature = "sim")]
@@ -72,11 +81,19 @@ impl Clock {
     pub(crate) fn now(self) -> Moment {
         match self {
             Self::System => Moment::after_origin(since_origin()),
-            Self::Latest => Moment::after_origin(since_origin().saturating_add(tokio_lead())),
+            Self::Latest => {
+                let advanced = virtual_time().map(|time| Anchor::get().since_origin_at(time));
+                Moment::after_origin(since_origin().max(advanced.unwrap_or_default()))
+            }
             Self::Tokio => Moment::after_origin(tokio_since_origin()),
             #[cfg(feature = "sim")]
             Self::Simulated(clock) => Moment::after_origin(clock.since_origin()),
         }
+    }
+
+    /// Returns how long a task may sleep that waits for this clock to reach a deadline.
+    pub(crate) fn poll_interval(self) -> Duration {
+        if matches!(self, Self::Tokio) { Duration::MAX } else { POLL_INTERVAL }
     }
 
     /// Returns how long a task may sleep that rereads the wall clock every `interval`, in case it
@@ -86,18 +103,16 @@ impl Clock {
     }
 
     /// Returns the Unix time in milliseconds. Wall clocks can jump, so never use it for validity.
-    #[expect(clippy::disallowed_methods, reason = "not used to measure validity")]
     pub(crate) fn unix_ms(self) -> u64 {
+        let virtual_unix = || virtual_time().map(|time| Anchor::get().since_epoch_at(time));
         let since = match self {
-            Self::System => SystemTime::now().duration_since(SystemTime::UNIX_EPOCH),
-            Self::Latest => (SystemTime::now().duration_since(SystemTime::UNIX_EPOCH))
-                .map(|wall| wall.saturating_add(tokio_lead())),
-            Self::Tokio => (SystemTime::now().duration_since(SystemTime::UNIX_EPOCH))
-                .map(|wall| shift_to_tokio(wall, std::time::Instant::now())),
+            Self::System => since_epoch(),
+            Self::Latest => since_epoch().max(virtual_unix().unwrap_or_default()),
+            Self::Tokio => virtual_unix().unwrap_or_else(since_epoch),
             #[cfg(feature = "sim")]
-            Self::Simulated(clock) => Ok(clock.start.saturating_add(clock.since_origin())),
+            Self::Simulated(clock) => clock.start.saturating_add(clock.since_origin()),
         };
-        since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }
 }
 
@@ -149,25 +164,64 @@ pub(crate) fn due_after(duration: Duration) -> tokio::time::Instant {
     now.checked_add(duration.min(FAR)).unwrap_or(now)
 }
 
-#[expect(clippy::disallowed_methods, reason = "this module wraps the system clock")]
+/// One reading of each of the machine's clocks, which converts tokio's time to theirs.
+struct Anchor {
+    since_origin: Duration,
+    since_epoch: Duration,
+    instant: Instant,
+}
+
+impl Anchor {
+    #[expect(clippy::disallowed_methods, reason = "this module wraps the system clock")]
+    fn get() -> &'static Self {
+        static ANCHOR: OnceLock<Anchor> = OnceLock::new();
+        // `instant` is read last, so that a converted time is never ahead of the real one.
+        ANCHOR.get_or_init(|| Self {
+            since_origin: since_origin(),
+            since_epoch: since_epoch(),
+            instant: Instant::now(),
+        })
+    }
+
+    fn since_origin_at(&self, time: Instant) -> Duration {
+        self.shift(self.since_origin, time)
+    }
+
+    fn since_epoch_at(&self, time: Instant) -> Duration {
+        self.shift(self.since_epoch, time)
+    }
+
+    /// Converts a clock's `reading` at the anchor to its reading at `time`, which may be earlier.
+    fn shift(&self, reading: Duration, time: Instant) -> Duration {
+        let ahead = reading.saturating_add(time.saturating_duration_since(self.instant));
+        ahead.saturating_sub(self.instant.saturating_duration_since(time))
+    }
+}
+
 fn tokio_since_origin() -> Duration {
-    /// A paused clock can be behind the first reading.
+    /// A paused clock can be behind the anchor.
     const LEAD: Duration = Duration::from_secs(365 * 24 * 3600);
-    static FIRST: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();
-    shift_to_tokio(LEAD, *FIRST.get_or_init(std::time::Instant::now))
+    Anchor::get().shift(LEAD, tokio::time::Instant::now().into_std())
+}
+
+/// Returns tokio's time if it differs from real time, which only happens in a test that has paused it.
+#[expect(clippy::disallowed_methods, reason = "this module wraps the system clock")]
+fn virtual_time() -> Option<Instant> {
+    let before = Instant::now();
+    let time = tokio::time::Instant::now().into_std();
+    let is_real = (before..=Instant::now()).contains(&time);
+    if is_real { None } else { Some(time) }
 }
 
 /// Zero unless tokio's clock is paused.
 #[expect(clippy::disallowed_methods, reason = "this module wraps the system clock")]
 fn tokio_lead() -> Duration {
-    tokio::time::Instant::now().into_std().saturating_duration_since(std::time::Instant::now())
+    tokio::time::Instant::now().into_std().saturating_duration_since(Instant::now())
 }
 
-/// Converts the reading of a clock at `instant` to its reading at tokio's current time.
-fn shift_to_tokio(reading: Duration, instant: std::time::Instant) -> Duration {
-    let now = tokio::time::Instant::now().into_std();
-    let ahead = reading.saturating_add(now.saturating_duration_since(instant));
-    ahead.saturating_sub(instant.saturating_duration_since(now))
+#[expect(clippy::disallowed_methods, reason = "not used to measure validity")]
+fn since_epoch() -> Duration {
+    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }
 
 #[cfg(unix)]
@@ -187,8 +241,6 @@ fn since_origin() -> Duration {
 #[cfg(not(unix))]
 #[expect(clippy::disallowed_methods, reason = "this module wraps the system clock")]
 fn since_origin() -> Duration {
-    use std::{sync::OnceLock, time::Instant};
-
     static ORIGIN: OnceLock<Instant> = OnceLock::new();
     ORIGIN.get_or_init(Instant::now).elapsed()
 }
@@ -204,6 +256,49 @@ mod tests {
         let second = clock.now();
         assert!(second >= first);
         assert_eq!(first.since(second.plus(Duration::from_secs(1))), Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn virtual_sleep_advances_both_readings_exactly() {
+        const STEP: Duration = Duration::from_millis(7);
+        tokio::time::sleep(Duration::from_secs(3_600)).await;
+
+        for clock in [Clock::Latest, Clock::Tokio] {
+            let (mut moment, mut unix_ms) = (clock.now(), clock.unix_ms());
+            for _ in 0..200 {
+                tokio::time::advance(STEP).await;
+                moment = moment.plus(STEP);
+                unix_ms = unix_ms.saturating_add(7);
+                assert_eq!((clock.now(), clock.unix_ms()), (moment, unix_ms), "{clock:?}");
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn latest_clock_never_decreases_while_the_lead_changes_hands() {
+        let mut previous = Clock::Latest.now();
+        for _ in 0..200 {
+            // Real time overtakes such a short lead within a few readings.
+            tokio::time::advance(tokio_lag().saturating_add(Duration::from_micros(5))).await;
+            for _ in 0..10 {
+                let now = Clock::Latest.now();
+                assert!(now >= previous);
+                previous = now;
+            }
+        }
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "compares tokio's clock with real time")]
+    fn tokio_lag() -> Duration {
+        tokio::time::Instant::now().into_std().elapsed()
+    }
+
+    #[tokio::test]
+    async fn real_time_is_read_from_the_clocks_of_the_machine() {
+        assert_eq!(virtual_time(), None);
+        let before = Clock::System.now();
+        let latest = Clock::Latest.now();
+        assert!((before..=Clock::System.now()).contains(&latest));
     }
 
     #[test]

@@ -16,10 +16,7 @@ use super::{
     metrics::{Held, Reason},
     usage::Usage,
 };
-use crate::runtime::{Mutex, MutexGuard, is_in_runtime};
-
-/// How often the clock is polled, because timers do not advance during system suspend.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+use crate::runtime::{Mutex, MutexGuard, clock::POLL_INTERVAL, is_in_runtime};
 
 /// The validity and loss signal of a held lock, on any backend.
 pub(crate) trait Expiring {
@@ -27,6 +24,11 @@ pub(crate) trait Expiring {
     fn remaining(&self) -> Duration;
 
     fn loss(&self) -> &LossSignal;
+
+    /// Returns how long a task may sleep before it rereads the validity.
+    fn poll_interval(&self) -> Duration {
+        POLL_INTERVAL
+    }
 
     /// Returns the validity that the holder sees. It is zero as soon as a loss is signalled, even if
     /// the backend still holds the lock.
@@ -49,7 +51,7 @@ pub(crate) async fn lost(lock: &(impl Expiring + ?Sized)) {
         tokio::select! {
             biased;
             () = token.cancelled() => return,
-            () = sleep(remaining.min(POLL_INTERVAL)) => {}
+            () = sleep(remaining.min(lock.poll_interval())) => {}
         }
     }
 }

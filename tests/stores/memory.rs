@@ -2,13 +2,17 @@
 
 use std::{
     ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
     thread,
     time::{Duration, SystemTime},
 };
 
 use futures::{FutureExt, future::join_all};
 use quorumlock::{
-    ConnectError, Locker, RunError, Schedule, conformance,
+    ConnectError, LockOptions, Locker, RunError, Schedule, conformance,
     store::{MemoryStore, Store},
 };
 use tokio::{
@@ -34,6 +38,37 @@ async fn passes_the_public_suite() {
 async fn passes_the_fault_search() {
     let store = MemoryStore::new();
     conformance::Suite::new(move || store.clone()).chaos_seed(0).chaos(MINUTE).await.unwrap();
+}
+
+#[test]
+fn idle_leader_wakes_the_runtime_only_to_renew() {
+    const RENEWALS_PER_HOUR: usize = 1_080;
+    let parks = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&parks);
+    let mut builder = Builder::new_current_thread();
+    builder.enable_time().start_paused(true).on_thread_park(move || {
+        counter.fetch_add(1, Ordering::Relaxed);
+    });
+
+    builder.build().unwrap().block_on(async {
+        let locker = Locker::open("memory://").await.unwrap();
+        let lead = locker.lead_with("relay", async |_| sleep(HOUR).await);
+        timeout(HOUR + SECOND, lead).await.unwrap().unwrap();
+    });
+    // tokio also wakes when a distant timer moves to a finer level of its wheel.
+    let parks = parks.load(Ordering::Relaxed);
+    assert!(parks < 6 * RENEWALS_PER_HOUR, "{parks}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_lock_is_renewed_while_the_scheduler_rests_for_a_long_one() {
+    let locker = Locker::builder().store(MemoryStore::new()).max_ttl(HOUR).connect().await.unwrap();
+    let long = locker.with_options(LockOptions::new().ttl(HOUR)).acquire("long").await.unwrap();
+    sleep(SECOND).await;
+
+    let short = locker.acquire("short").await.unwrap();
+    sleep(MINUTE).await;
+    assert!(!short.is_lost() && !long.is_lost());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

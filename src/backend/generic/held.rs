@@ -54,6 +54,10 @@ impl Expiring for HeldLock {
     fn loss(&self) -> &LossSignal {
         self.lease.loss()
     }
+
+    fn poll_interval(&self) -> Duration {
+        self.session.calls.clock.poll_interval()
+    }
 }
 
 impl interface::Lease for HeldLock {

@@ -15,12 +15,9 @@ use crate::{
         loss::{Expiring, LossSignal, expire_without_runtime},
         metrics::Reason,
     },
-    runtime::{Mutex, MutexGuard, Spawner, due_after},
+    runtime::{Mutex, MutexGuard, Spawner, clock::POLL_INTERVAL, due_after},
     types::AcquireError,
 };
-
-/// The longest time between scans, because timers do not advance during system suspend.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) trait Renewable: Deref<Target = LeaseTimer> + Send + Sync + 'static {
     /// Renews the lease. After a failure, the next scan calls this again.
@@ -44,10 +41,16 @@ impl<L: Renewable> Expiring for L {
 
 /// How soon a lease must be checked again.
 fn scan_interval(lease: &LeaseTimer, remaining: Duration) -> Duration {
-    let Some(every) = lease.params.renew_every else { return remaining };
-    // A renewal must start early in the time between becoming due and expiry.
-    let slack = every.min(lease.params.ttl.saturating_sub(every));
-    slack.checked_div(4).unwrap_or_default().min(remaining)
+    let mut regular = POLL_INTERVAL;
+    if let Some(every) = lease.params.renew_every {
+        // A renewal must start early in the time between becoming due and expiry.
+        let slack = every.min(lease.params.ttl.saturating_sub(every));
+        regular = regular.min(slack.checked_div(4).unwrap_or_default());
+    }
+
+    // Before a renewal is due, only a suspend can change anything.
+    let idle = lease.until_due().min(lease.clock.poll_interval());
+    regular.max(idle).min(remaining)
 }
 
 /// A client's handle to its scheduler task.
@@ -61,7 +64,7 @@ pub(crate) struct Renewals<L: Renewable> {
 struct Schedule<L: Renewable> {
     state: Mutex<State<L>>,
     registered: Notify,
-    /// Notified for a lease that cannot wait for the next regular scan.
+    /// Notified when a new lease has brought the next scan forward.
     urgent: Notify,
 }
 
@@ -124,8 +127,9 @@ impl<L: Renewable> Renewals<L> {
         state.next_key = key.wrapping_add(1);
 
         // A scan visits every lease, so one for each new lease would take quadratic time.
-        let interval = scan_interval(&lease, lease.remaining());
-        if interval < POLL_INTERVAL && due_after(interval) < state.next_scan {
+        let due = due_after(scan_interval(&lease, lease.remaining()));
+        if due < state.next_scan {
+            state.next_scan = due;
             self.schedule.urgent.notify_one();
         }
 
@@ -229,11 +233,22 @@ impl<L: Renewable> Scheduler<L> {
                 self.renew(key, slot);
             }
 
-            timeout_at(next_scan, self.schedule.urgent.notified()).await.ok();
+            self.wait_for_next_scan().await;
             if self.schedule.state().entries.is_empty() {
                 (self.on_backlog)(0);
                 self.headroom.open();
                 self.schedule.registered.notified().await;
+            }
+        }
+    }
+
+    async fn wait_for_next_scan(&self) {
+        loop {
+            let next_scan = self.schedule.state().next_scan;
+            let pause = next_scan.saturating_duration_since(Instant::now());
+            self.headroom.heartbeat.rest(pause.saturating_sub(POLL_INTERVAL));
+            if timeout_at(next_scan, self.schedule.urgent.notified()).await.is_err() {
+                return;
             }
         }
     }
@@ -249,7 +264,10 @@ impl<L: Renewable> Scheduler<L> {
             next_scan: due_after(POLL_INTERVAL),
         };
 
+        // A full client must notice soon that locks were released.
+        let is_full = self.headroom.refusal().is_some();
         let mut state = self.schedule.state();
+        let mut pause = if is_full { POLL_INTERVAL } else { Duration::MAX };
         state.entries.retain(|key, Entry { lease, renewal }| {
             let remaining = lease.remaining();
             if remaining.is_zero() {
@@ -257,12 +275,7 @@ impl<L: Renewable> Scheduler<L> {
                 return false;
             }
             found.demand.add(&lease.params);
-
-            // A lease with little time to spare brings the next scan forward.
-            let interval = scan_interval(lease, remaining);
-            if interval < POLL_INTERVAL {
-                found.next_scan = found.next_scan.min(due_after(interval));
-            }
+            pause = pause.min(scan_interval(lease, remaining));
 
             renewal.take_if(|task| task.is_finished());
             if renewal.is_some() {
@@ -273,6 +286,9 @@ impl<L: Renewable> Scheduler<L> {
             }
             true
         });
+        if !state.entries.is_empty() {
+            found.next_scan = due_after(pause);
+        }
         state.next_scan = found.next_scan;
         drop(state);
 

@@ -23,7 +23,7 @@ use crate::{
 const WARN_AFTER: Duration = Duration::from_secs(1);
 
 pub(crate) struct LeaseTimer {
-    clock: Clock,
+    pub(super) clock: Clock,
     pub(crate) params: LockParams,
     loss: LossSignal,
     state: Mutex<State>,
@@ -119,13 +119,25 @@ impl LeaseTimer {
         has_ended
     }
 
-    /// The time since a renewal became due, or `None` if none is due.
-    pub(crate) fn overdue(&self) -> Option<Duration> {
+    /// When the next renewal is due, or `None` if the lease is not renewed.
+    fn renewal_due(&self) -> Option<Moment> {
         let State { sent, hold_limit, .. } = *self.state();
         let is_held = hold_limit.is_some();
         // The lease of a waiter is renewed even if its lock will not be.
         let every = if is_held { self.params.renew_every } else { self.params.ttl.checked_div(3) };
-        self.clock.now().since(sent).checked_sub(every?)
+        Some(sent.plus(every?))
+    }
+
+    /// The time since a renewal became due, or `None` if none is due.
+    pub(crate) fn overdue(&self) -> Option<Duration> {
+        let due = self.renewal_due()?;
+        let now = self.clock.now();
+        (now >= due).then(|| now.since(due))
+    }
+
+    /// The time until a renewal is due.
+    pub(super) fn until_due(&self) -> Duration {
+        self.renewal_due().unwrap_or(Moment::NEVER).since(self.clock.now())
     }
 
     /// Applies a renewal, which returns when it was sent, or `None` if the lease is gone.

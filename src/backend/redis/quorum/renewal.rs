@@ -43,13 +43,9 @@ use crate::{
             },
         },
     },
-    runtime::{Clock, Moment, Mutex, MutexGuard},
+    runtime::{Clock, Moment, Mutex, MutexGuard, clock::POLL_INTERVAL},
     types::{Answer, NodeOutcome},
 };
-
-/// How often the clock is polled while locks are held. Unlike timers, the clock includes time
-/// during which the machine was suspended.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The held locks, ordered by due time.
 #[derive(Debug, Default)]

@@ -178,6 +178,22 @@ async fn long_wait_polls_infrequently() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn waiters_with_split_votes_do_not_leave_the_lock_idle() {
+    let cluster = SimCluster::new(3);
+    let waiters = [process(&cluster).await, process(&cluster).await];
+    // Each waiter reaches one of the two remaining nodes first.
+    cluster.crash(2);
+    for (far_node, (client, _)) in waiters.iter().enumerate() {
+        client.set_link(far_node, LinkFaults::latency(20, 20));
+    }
+
+    let turns = waiters.iter().map(|(_, locker)| async {
+        locker.acquire("r").await.unwrap().release().await.unwrap();
+    });
+    tokio::time::timeout(MS(1_000), futures::future::join_all(turns)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn one_time_waiters_do_not_leave_the_lock_idle() {
     let cluster = SimCluster::with_seed(5, 7);

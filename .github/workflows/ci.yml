@@ -60,6 +60,8 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install stable --profile minimal --component rustfmt,clippy
       - run: rustup default stable
+      # The runner's AppArmor profile confines its MySQL to the system's data directory.
+      - run: sudo apparmor_parser --remove /etc/apparmor.d/usr.sbin.mysqld || true
       - run: .ci/run ${{ matrix.stage }}
       # A search that passes can still leave findings to diagnose.
       - uses: actions/upload-artifact@v4
@@ -103,6 +105,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: docker pull "$QUORUMLOCK_IMAGE"
+      - run: sudo apparmor_parser --remove /etc/apparmor.d/usr.sbin.mysqld || true
       - run: tests/run --all
 
   # Detects upcoming breakage from the nightly compiler and the latest dependency versions.
@@ -115,6 +118,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install nightly --profile minimal
+      - run: sudo apparmor_parser --remove /etc/apparmor.d/usr.sbin.mysqld || true
       - run: cargo update
       - run: tests/run --all
       # Only a search of this length must reach every fault and outcome. It is too long for a stage.

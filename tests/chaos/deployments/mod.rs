@@ -30,7 +30,7 @@ pub(crate) fn all() -> Vec<Kind> {
         failover::KINDS,
         etcd::KINDS,
         postgres::KINDS,
-        mysql::KINDS,
+        &[mysql::kind()],
         sqlite::KINDS,
         &[failover::SHARDED],
     ]

@@ -1,4 +1,4 @@
-//! A MariaDB primary with an asynchronous replica, behind one address.
+//! A MariaDB or MySQL primary with an asynchronous replica, behind one address.
 
 use std::{cell::Cell, thread, time::Duration};
 
@@ -13,14 +13,28 @@ use tokio::time::{Instant, sleep};
 use super::{Kind, Servers};
 use crate::{
     network,
-    support::{Proxy, mysql::MySql},
+    support::{
+        Proxy,
+        mysql::{MySql, is_mariadb},
+    },
 };
 
-pub(super) const KINDS: &[Kind] = &[Kind {
-    name: "mariadb",
-    settings: &[Setting::LongTtl, Setting::WithoutRenewal, Setting::FromPool, Setting::FromPool],
-    start: |plan| Box::new(MariaDb::start(plan)),
-}];
+pub(super) fn kind() -> Kind {
+    Kind {
+        name: installed_server(),
+        settings: &[
+            Setting::LongTtl,
+            Setting::WithoutRenewal,
+            Setting::FromPool,
+            Setting::FromPool,
+        ],
+        start: |plan| Box::new(Replicated::start(plan)),
+    }
+}
+
+fn installed_server() -> &'static str {
+    if is_mariadb() { "mariadb" } else { "mysql" }
+}
 
 const FAULTS: [&str; 14] = [
     "freeze",
@@ -44,18 +58,23 @@ const RESTART: [Effect; 2] = [Effect::Stall, Effect::Quarantine];
 const FAILOVER: [Effect; 4] =
     [Effect::Stall, Effect::Quarantine, Effect::LostLocks, Effect::LostRecords];
 
-struct MariaDb {
+struct Replicated {
     proxy: Proxy,
     servers: [MySql; 2],
     primary: Cell<usize>,
     plan: Plan,
 }
 
-impl MariaDb {
+impl Replicated {
     fn start(plan: &Plan) -> Self {
         // These decide how a client detects a replica, and whether `read_only` stops its writes.
-        let global = ["USAGE", "SLAVE MONITOR", "SLAVE MONITOR, READ_ONLY ADMIN"];
-        let global = Dice::new(plan.seed.rotate_left(16)).pick(&global);
+        // On MySQL, the manual requires `REPLICATION CLIENT` to detect a writable replica.
+        let global: &[&str] = if is_mariadb() {
+            &["USAGE", "SLAVE MONITOR", "SLAVE MONITOR, READ_ONLY ADMIN"]
+        } else {
+            &["REPLICATION CLIENT", "REPLICATION CLIENT, CONNECTION_ADMIN"]
+        };
+        let global = Dice::new(plan.seed.rotate_left(16)).pick(global);
         // Unlike a database's privileges, those of a table also change for open connections.
         let grants = TABLES.map(|table| {
             format!("GRANT CREATE, SELECT, INSERT, UPDATE, DELETE ON {table} TO {ACCOUNT};")
@@ -237,9 +256,9 @@ impl MariaDb {
     }
 }
 
-impl Deployment for MariaDb {
+impl Deployment for Replicated {
     fn profile(&self) -> Profile {
-        Profile::new("mariadb", 1, self.plan.ttl)
+        Profile::new(installed_server(), 1, self.plan.ttl)
     }
 
     fn faults(&self) -> Vec<(&'static str, Layer)> {
@@ -256,7 +275,7 @@ impl Deployment for MariaDb {
     }
 }
 
-impl Servers for MariaDb {
+impl Servers for Replicated {
     fn urls(&self, _: &Role) -> String {
         format!("mysql://client@{}/app", self.proxy.addr())
     }

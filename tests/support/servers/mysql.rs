@@ -117,21 +117,29 @@ impl MySql {
 
     /// Starts asynchronous replication. Both servers need a binary log and distinct IDs.
     pub fn replicate_from(&self, primary: &Self) {
-        let port = primary.port;
-        self.sql(&if is_mariadb() {
-            format!("CHANGE MASTER TO MASTER_HOST='127.0.0.1', MASTER_PORT={port}, MASTER_USER='root', MASTER_USE_GTID=no")
-        } else {
-            format!("CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.1', SOURCE_PORT={port}, SOURCE_USER='root'")
-        });
-        self.sql("START REPLICA");
+        self.sql(&format!("{}; START REPLICA", primary.as_source()));
     }
 
-    /// Replaces the tables with those of `primary`, and replicates from there. Requires MariaDB.
+    /// The statement that makes another server a replica of this one.
+    fn as_source(&self) -> String {
+        let port = self.port;
+        if is_mariadb() {
+            format!(
+                "CHANGE MASTER TO MASTER_HOST='127.0.0.1', MASTER_PORT={port}, MASTER_USER='root', MASTER_USE_GTID=no"
+            )
+        } else {
+            format!(
+                "CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.1', SOURCE_PORT={port}, SOURCE_USER='root'"
+            )
+        }
+    }
+
+    /// Replaces the tables with those of `primary`, and replicates from there.
     pub fn copy_and_replicate_from(&self, primary: &Self) {
-        let (port, dump) = (primary.port, primary.dump(&["--master-data"]));
+        let dump = primary.dump(&[if is_mariadb() { "--master-data" } else { "--source-data" }]);
+        let source = primary.as_source();
         self.load(&format!(
-            "STOP REPLICA; RESET REPLICA ALL; SET sql_log_bin = 0;
-            CHANGE MASTER TO MASTER_HOST='127.0.0.1', MASTER_PORT={port}, MASTER_USER='root', MASTER_USE_GTID=no;
+            "STOP REPLICA; RESET REPLICA ALL; SET sql_log_bin = 0; {source};
             {dump}
             START REPLICA;"
         ));
@@ -140,20 +148,24 @@ impl MySql {
     /// Waits until this replica has applied all writes that `primary` has logged so far.
     pub fn catch_up_with(&self, primary: &Self) {
         let (file, offset) = primary.log_position();
-        let events = self.sql(&format!("SELECT MASTER_POS_WAIT('{file}', {offset}, 60)"));
+        let wait = if is_mariadb() { "MASTER_POS_WAIT" } else { "SOURCE_POS_WAIT" };
+        let events = self.sql(&format!("SELECT {wait}('{file}', {offset}, 60)"));
         assert!(events.parse::<u64>().is_ok(), "replication has stopped: {}", self.log());
     }
 
     /// Returns the file and the offset at which the binary log ends.
     pub fn log_position(&self) -> (String, u64) {
-        let status = self.sql("SHOW MASTER STATUS");
+        // MySQL 8.4 has renamed the statement.
+        let status = self.run("app", "SHOW MASTER STATUS");
+        let status = status.unwrap_or_else(|_| self.sql("SHOW BINARY LOG STATUS"));
         let mut columns = status.split('\t');
         (columns.next().unwrap().to_owned(), columns.next().unwrap().parse().unwrap())
     }
 
-    /// Dumps `app` without locking its tables. Requires MariaDB.
+    /// Dumps `app` without locking its tables.
     pub fn dump(&self, options: &[&str]) -> String {
-        let mut command = Command::new(tool("mariadb-dump"));
+        let mut command =
+            Command::new(tool(if is_mariadb() { "mariadb-dump" } else { "mysqldump" }));
         command.args(["--no-defaults", "-uroot", "--single-transaction", "--hex-blob", "-S"]);
         let output = command.arg(self.socket()).args(options).arg("app").output().unwrap();
         assert!(output.status.success(), "{output:?}");
@@ -209,11 +221,14 @@ impl Drop for MySql {
     }
 }
 
+/// Searches in the same order as `dependencies.sh`.
 pub fn find_binary() -> Option<PathBuf> {
-    let found =
-        env::var_os("QUORUMLOCK_MYSQL").map(PathBuf::from).or_else(|| find_on_path("mariadbd"));
-    let debian = Some(PathBuf::from("/usr/sbin/mariadbd")).filter(|path| path.exists());
-    found.or(debian)
+    let in_sbin = |name| Some(Path::new("/usr/sbin").join(name)).filter(|path| path.exists());
+    let names = ["mariadbd", "mysqld"];
+    env::var_os("QUORUMLOCK_MYSQL")
+        .map(PathBuf::from)
+        .or_else(|| names.into_iter().find_map(find_on_path))
+        .or_else(|| names.into_iter().find_map(in_sbin))
 }
 
 fn binary() -> PathBuf {
@@ -222,7 +237,7 @@ fn binary() -> PathBuf {
 }
 
 pub fn is_mariadb() -> bool {
-    binary().canonicalize().unwrap().ends_with("mariadbd")
+    find_binary().is_some_and(|binary| binary.canonicalize().unwrap().ends_with("mariadbd"))
 }
 
 fn tool(name: &str) -> PathBuf {

@@ -36,7 +36,7 @@ stage_gate() {
     wait $! || fail "$(cat "$scratch/chaos")"
     cat "$scratch/chaos"
 
-    grep -hE '^ +Summary|^tests/run: (rounds|left out|PASSED)' "$scratch/default" "$scratch/slow" || true
+    grep -hE '^ +Summary|^tests/run: (rounds|checks|left out|PASSED)|^    [^ ]+: needs ' "$scratch/default" "$scratch/slow" || true
 }
 
 # Runs the gate, the other checks that a change can affect, and the mutants that it touches.

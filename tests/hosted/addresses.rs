@@ -5,7 +5,7 @@
 use std::{
     env,
     io::ErrorKind,
-    net::{SocketAddr, TcpListener, TcpStream},
+    net::{SocketAddr, TcpStream},
     time::Duration,
 };
 
@@ -125,8 +125,7 @@ async fn second_address_is_used_if_the_first_refuses_or_drops_packets() {
 
 #[tokio::test]
 async fn localhost_works_with_ipv6_first() {
-    // Many containers have no IPv6 loopback address.
-    if TcpListener::bind("[::1]:0").is_err() {
+    if !crate::support::summary::has_ipv6() {
         return;
     }
     let server = Server::start();

@@ -1,7 +1,5 @@
 //! Unix sockets and IPv6 addresses.
 
-use std::net::TcpListener;
-
 use tempfile::TempDir;
 
 use crate::{
@@ -63,8 +61,7 @@ async fn unreachable_unix_socket_is_named_in_the_error() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_work_over_ipv6() {
-    // Many containers have no IPv6 loopback address.
-    if TcpListener::bind("[::1]:0").is_err() {
+    if !crate::support::summary::has_ipv6() {
         return;
     }
     let server = Server::with_args(&["--bind", "127.0.0.1", "::1"]);

@@ -69,9 +69,9 @@ fn relative_files_work_although_their_absolute_paths_do_not() {
     assert_succeeds(&Command::new("bash").args(args).output().unwrap(), "a deep directory");
 }
 
-/// Returns an IPv6 address that leads to `port`, or `None` on a machine without IPv6, as in many containers.
-async fn forward_from_ipv6(port: u16) -> Option<String> {
-    let listener = TcpListener::bind("[::1]:0").await.ok()?;
+/// Returns an IPv6 address that leads to `port`.
+async fn forward_from_ipv6(port: u16) -> String {
+    let listener = TcpListener::bind("[::1]:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
@@ -80,11 +80,14 @@ async fn forward_from_ipv6(port: u16) -> Option<String> {
             tokio::spawn(async move { copy_bidirectional(&mut client, &mut server).await });
         }
     });
-    Some(address)
+    address
 }
 
 async fn assert_ipv6_works(files: &Certificates, port: u16, url: &str, tables: &[&str]) {
-    let Some(address) = forward_from_ipv6(port).await else { return };
+    if !crate::support::summary::has_ipv6() {
+        return;
+    }
+    let address = forward_from_ipv6(port).await;
     let url = url.replace("ADDRESS", &address);
     for tls in tables {
         assert_succeeds(&cli(files, &url, tls, RUN), &format!("{url} {tls}"));

@@ -91,6 +91,15 @@ fn default_run_says_how_many_tests_it_left_out() {
 }
 
 #[test]
+fn closing_lines_list_the_checks_that_tests_skipped() {
+    let machine = Machine::without(&[]);
+    let note = r#"[ "$2" != run ] || echo "acl::one: needs Redis 7" >>"$QUORUMLOCK_SKIPS""#;
+    machine.stub("cargo", note);
+    let text = machine.run(&[], &[("CI", "true")], 0);
+    assert_contains(&text, &["although their tests passed: 1\n    acl::one: needs Redis 7\n"]);
+}
+
+#[test]
 fn slow_tier_runs_with_and_without_nextest() {
     let machine = Machine::without(&[]);
     let cases = [

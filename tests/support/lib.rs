@@ -25,6 +25,7 @@
     reason = "only this repository uses the crate"
 )]
 
+pub mod summary;
 pub mod timing;
 pub mod futures;
 pub mod blocked;

@@ -1,13 +1,12 @@
 //! Durations that the test suites share, and checks of deadlines in real time.
 
 use std::{
-    env,
-    fs::File,
-    io::Write,
     sync::mpsc::{self, RecvTimeoutError},
     thread,
     time::{Duration, Instant},
 };
+
+use crate::summary;
 
 pub const MS: fn(u64) -> Duration = Duration::from_millis;
 pub const SECS: fn(u64) -> Duration = Duration::from_secs;
@@ -79,19 +78,8 @@ pub async fn assert_meets_deadline(mut round: impl AsyncFnMut() -> Result<(), St
             worst >= MIN_STALL,
             "late, although the machine only stalled for {worst:?}: {miss}"
         );
-        report_repeat(worst, &miss);
+        let note = format!("after a stall of {worst:.0?}: {:.200}", miss.replace('\n', " "));
+        summary::append("QUORUMLOCK_REPEATS", &note);
     }
     panic!("the machine stalled in each of {MAX_ROUNDS} rounds");
-}
-
-#[allow(clippy::print_stdout, reason = "the test runner captures it")]
-fn report_repeat(stall: Duration, miss: &str) {
-    let thread = thread::current();
-    let test = thread.name().unwrap_or("a test");
-    let line = format!("{test}: after a stall of {stall:.0?}: {:.200}\n", miss.replace('\n', " "));
-    print!("{line}");
-    if let Some(path) = env::var_os("QUORUMLOCK_REPEATS") {
-        let mut file = File::options().append(true).open(path).unwrap();
-        file.write_all(line.as_bytes()).unwrap();
-    }
 }

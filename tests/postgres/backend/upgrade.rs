@@ -226,7 +226,9 @@ async fn publications_prevent_automatic_changes() {
     let server = Postgres::start();
     let version: u32 = server.sql("SHOW server_version_num").parse().unwrap();
     let scopes = ["ALL TABLES", "TABLES IN SCHEMA quorumlock"];
-    for scope in scopes.into_iter().take(if version < 150_000 { 1 } else { 2 }) {
+    let has_schema_scope =
+        crate::support::summary::is_available("PostgreSQL 15", version >= 150_000);
+    for scope in scopes.into_iter().take(if has_schema_scope { 2 } else { 1 }) {
         server.sql(&format!("CREATE SCHEMA quorumlock; CREATE PUBLICATION everything FOR {scope}"));
         assert_refused(builder(&server.tcp_url()), "publication everything").await;
         let observer = builder(&server.tcp_url()).inspect_only().connect().await.unwrap();

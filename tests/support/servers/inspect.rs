@@ -108,9 +108,11 @@ impl Server {
     }
 
     /// Whether the server has the features of this major version of Redis. Valkey reports 7.
+    /// If it does not, the test is listed as incomplete.
     pub fn is_at_least(&self, major: u32) -> bool {
         let version = &self.info("server")["redis_version"];
-        version.split('.').next().and_then(|own| own.parse().ok()) >= Some(major)
+        let own = version.split('.').next().and_then(|own| own.parse().ok());
+        crate::summary::is_available(&format!("Redis {major}"), own >= Some(major))
     }
 
     /// Counts unfenced grants from command statistics. Every vote calls `SET`, and only a refusal

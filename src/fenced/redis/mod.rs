@@ -1,4 +1,7 @@
-//! Fenced writes to Redis or Valkey. A Lua script checks the token and writes atomically.
+//! Fenced reads and writes on Redis or Valkey. A Lua script checks the token atomically with each.
+//!
+//! Read through the fence too, if a write depends on the value. Otherwise, an earlier holder could
+//! still change it after your read, and your write would undo that change.
 //!
 //! ```no_run
 //! use quorumlock::{
@@ -7,10 +10,13 @@
 //!     fred::clients::Client,
 //! };
 //!
-//! async fn publish(redis: &Client, token: FencingToken) -> Result<(), WriteError> {
-//!     let orders = Fence::of("orders:42");
-//!     orders.set(redis, "orders:42", "shipped", token).await?;
-//!     orders.hset(redis, "{orders:42}:lines", "7", "2 pieces", token).await
+//! async fn ship(redis: &Client, token: FencingToken) -> Result<(), WriteError> {
+//!     let order = Fence::of("orders:42");
+//!     if order.get(redis, "orders:42", token).await?.as_deref() == Some(b"paid") {
+//!         order.hset(redis, "{orders:42}:parcels", "7", "2 pieces", token).await?;
+//!         order.set(redis, "orders:42", "shipped", token).await?;
+//!     }
+//!     Ok(())
 //! }
 //! ```
 //!
@@ -40,7 +46,7 @@
 //! resource name hashes to, honouring any hash tag. In the example, the fence shares a slot with
 //! `orders:42` and `{orders:42}:lines`.
 //!
-//! A name that contains `}` but no hash tag cannot be used on a cluster. Writes fail with
+//! A name that contains `}` but no hash tag cannot be used on a cluster. Calls fail with
 //! `CROSSSLOT` and have no effect.
 
 mod script;
@@ -65,8 +71,8 @@ const WRONG_TYPE: i64 = -2;
 
 /// A Redis key that stores the greatest token seen for a resource.
 ///
-/// Use one fence for all keys that a lock protects, so that a write to any of them excludes earlier
-/// holders from all of them. Only writes made through the fence are checked.
+/// Use one fence for all keys that a lock protects, so that access to any of them excludes earlier
+/// holders from all of them. Only reads and writes made through the fence are checked.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Fence {
     key: String,
@@ -98,8 +104,8 @@ impl Fence {
 
     /// Raises the fence without writing a value, so that earlier holders are rejected from now on.
     ///
-    /// Call this before a read-modify-write, so that an earlier holder cannot change the data after
-    /// you read it. The writes must still use the fence.
+    /// Call this before a read that [`get`](Self::get) and [`hget`](Self::hget) do not cover, so that an
+    /// earlier holder cannot change the data afterwards. Read from the master, and still write through the fence.
     ///
     /// # Errors
     ///
@@ -114,6 +120,54 @@ impl Fence {
         token: FencingToken,
     ) -> Result<(), WriteError> {
         self.eval(client, &script::CLAIM, &[], Vec::new(), token).boxed().await.map(drop)
+    }
+
+    /// Raises the fence and returns the string at `key`, unless the token is stale. Returns `None` if
+    /// the key does not exist.
+    ///
+    /// From then on, no earlier holder can write through this fence. Raising it is a write, so `client`
+    /// must be connected to a master. For a plain `GET` without a token, add fred to your own
+    /// dependencies, with its `i-keys` feature.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`WriteError::Stale`] if the fence has seen a greater token, and
+    /// [`WriteError::WrongType`] if the key holds no string. For the others, see [`set`](Self::set).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: the fence may or may not have been raised.
+    pub async fn get<C: ClientLike>(
+        &self,
+        client: &C,
+        key: &str,
+        token: FencingToken,
+    ) -> Result<Option<Vec<u8>>, WriteError> {
+        stored_bytes(&self.eval(client, &script::GET, &[key], Vec::new(), token).boxed().await?)
+    }
+
+    /// Raises the fence and returns a field of the hash at `key`, unless the token is stale. Returns
+    /// `None` if the key or the field does not exist.
+    ///
+    /// Like [`get`](Self::get), this writes, so it needs a master. A plain `HGET` needs fred's
+    /// `i-hashes` feature.
+    ///
+    /// # Errors
+    ///
+    /// See [`get`](Self::get).
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`get`](Self::get).
+    pub async fn hget<C: ClientLike>(
+        &self,
+        client: &C,
+        key: &str,
+        field: impl AsRef<[u8]> + Send,
+        token: FencingToken,
+    ) -> Result<Option<Vec<u8>>, WriteError> {
+        let args = vec![bytes(field.as_ref())];
+        stored_bytes(&self.eval(client, &script::HGET, &[key], args, token).boxed().await?)
     }
 
     /// Sets the string at `key` and raises the fence, unless the token is stale. Clears the key's
@@ -231,21 +285,21 @@ impl Fence {
         let mut items = items.into_iter();
         let code = items.next();
         let payload = items.next().unwrap_or(Value::Null);
-        let text = payload.as_string().unwrap_or_default();
+        let text = || payload.as_string().unwrap_or_default();
 
         match code {
             Some(Value::Integer(ACCEPTED)) => Ok(payload),
             Some(Value::Integer(STALE)) => {
-                let newest = text.parse().map_err(|_| WriteError::Unreadable)?;
+                let newest = text().parse().map_err(|_| WriteError::Unreadable)?;
                 Err(StaleToken { presented, newest: FencingToken::new(newest) }.into())
             }
             Some(Value::Integer(BAD_FENCE)) => {
-                Err(WriteError::BadFence { key: self.key.clone(), found: text })
+                Err(WriteError::BadFence { key: self.key.clone(), found: text() })
             }
             Some(Value::Integer(WRONG_TYPE)) => {
-                // Only `set` and `hset` return this code, and they write a single key.
+                // Only the built-in scripts return this code, and they access a single key.
                 let key = keys.first().copied().unwrap_or_default().to_owned();
-                Err(WriteError::WrongType { key, found: text })
+                Err(WriteError::WrongType { key, found: text() })
             }
             _ => Err(WriteError::Unreadable),
         }
@@ -270,13 +324,20 @@ fn bytes(value: &[u8]) -> Value {
     Value::Bytes(value.to_vec().into())
 }
 
+fn stored_bytes(reply: &Value) -> Result<Option<Vec<u8>>, WriteError> {
+    if reply.is_null() {
+        return Ok(None);
+    }
+    Ok(Some(reply.as_bytes().ok_or(WriteError::Unreadable)?.to_vec()))
+}
+
 /// Whether the key has a hash tag: non-empty text between the first `{` and the next `}`.
 fn has_hash_tag(key: &str) -> bool {
     let tag = key.split_once('{').and_then(|(_, rest)| rest.split_once('}'));
     tag.is_some_and(|(tag, _)| !tag.is_empty())
 }
 
-/// The error returned by a write through a [`Fence`].
+/// The error returned by the methods of a [`Fence`]. Even its reads write, to raise the fence.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WriteError {
@@ -290,8 +351,8 @@ pub enum WriteError {
         /// The rejected token.
         presented: FencingToken,
     },
-    /// The write targets the fence's own key. No request was sent.
-    #[error("cannot write to {key:?} because it stores the fence")]
+    /// The call targets the fence's own key. No request was sent.
+    #[error("cannot access {key:?} because it stores the fence")]
     IsFence {
         /// The key.
         key: String,
@@ -305,7 +366,7 @@ pub enum WriteError {
         found: String,
     },
     /// The key holds a value of another type. Nothing was written.
-    #[error("{key:?} holds a {found}, which is the wrong type for this write")]
+    #[error("{key:?} holds a {found}, which is the wrong type for this command")]
     WrongType {
         /// The key.
         key: String,
@@ -317,7 +378,7 @@ pub enum WriteError {
     #[error("unexpected reply to the fenced script")]
     Unreadable,
     /// The server or the Redis client returned an error. The value may have been written.
-    #[error("the fenced write failed")]
+    #[error("the fenced command failed")]
     Redis(#[from] Error),
 }
 

@@ -12,6 +12,10 @@ const COMPARE: &str = include_str!("lua/compare.lua");
 
 pub(super) static CLAIM: LazyLock<FencedScript> =
     LazyLock::new(|| FencedScript::of([COMPARE, include_str!("lua/claim.lua")]));
+pub(super) static GET: LazyLock<FencedScript> =
+    LazyLock::new(|| FencedScript::of([COMPARE, include_str!("lua/get.lua")]));
+pub(super) static HGET: LazyLock<FencedScript> =
+    LazyLock::new(|| FencedScript::of([COMPARE, include_str!("lua/hget.lua")]));
 pub(super) static SET: LazyLock<FencedScript> =
     LazyLock::new(|| FencedScript::of([COMPARE, include_str!("lua/set.lua")]));
 pub(super) static HSET: LazyLock<FencedScript> =
@@ -86,8 +90,8 @@ impl FencedScript {
 mod tests {
     use super::*;
 
-    fn scripts() -> [FencedScript; 4] {
-        [CLAIM.clone(), SET.clone(), HSET.clone(), FencedScript::new("return 1")]
+    fn scripts() -> [FencedScript; 6] {
+        [&CLAIM, &GET, &HGET, &SET, &HSET, &FencedScript::new("return 1")].map(FencedScript::clone)
     }
 
     fn code(script: &FencedScript) -> Vec<&str> {
@@ -118,7 +122,7 @@ mod tests {
             let (mut commands, mut wrote) = (Vec::new(), false);
             for call in calls {
                 let (command, rest) = call.split_once('\'').unwrap();
-                let is_read = ["TYPE", "GET"].contains(&command);
+                let is_read = ["TYPE", "GET", "HGET"].contains(&command);
                 if !is_read && !wrote {
                     let is_fence = rest.starts_with(", fence_key, token)")
                         || rest.starts_with(", KEYS[1], ARGV[1])");

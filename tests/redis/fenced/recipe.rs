@@ -1,20 +1,36 @@
-async fn set_fenced(
+type BoxError = Box<dyn Error + Send + Sync>;
+
+async fn increment(
     connection: &mut MultiplexedConnection,
     key: &str,
-    value: &str,
     token: FencingToken,
-) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let script = FencedScript::new("redis.call('SET', KEYS[1], ARGV[1])");
+) -> Result<i64, BoxError> {
+    let get = "return redis.call('GET', KEYS[1])";
+    let count: Option<i64> = run_fenced(connection, get, key, &[], token).await?;
+    let count = count.unwrap_or(0) + 1;
+
+    let set = "redis.call('SET', KEYS[1], ARGV[1])";
+    let () = run_fenced(connection, set, key, &[count.to_string()], token).await?;
+    Ok(count)
+}
+
+async fn run_fenced<T: FromRedisValue>(
+    connection: &mut MultiplexedConnection,
+    lua: &str,
+    key: &str,
+    args: &[String],
+    token: FencingToken,
+) -> Result<T, BoxError> {
     // The fence and the token precede the script's own keys and arguments.
-    let reply: Vec<Value> = Script::new(script.text())
+    let reply: Vec<Value> = Script::new(FencedScript::new(lua).text())
         .key(Fence::of(key).key())
         .key(key)
         .arg(token.get())
-        .arg(value)
+        .arg(args)
         .invoke_async(connection)
         .await?;
     match reply.as_slice() {
-        [Value::Int(1), ..] => Ok(()),
+        [Value::Int(1), result @ ..] => Ok(from_redis_value_ref(result.first().unwrap_or(&Value::Nil))?),
         [Value::Int(0), newest] => {
             let newest = FencingToken::new(from_redis_value_ref(newest)?);
             Err(StaleToken { presented: token, newest }.into())

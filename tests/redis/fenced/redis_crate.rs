@@ -1,4 +1,4 @@
-//! The documented example of a fenced write with the `redis` crate.
+//! The documented example of a fenced read and write with the `redis` crate.
 
 use std::error::Error;
 
@@ -9,7 +9,7 @@ use quorumlock::{
         redis::{Fence, FencedScript},
     },
 };
-use redis::{Script, Value, aio::MultiplexedConnection, from_redis_value_ref};
+use redis::{FromRedisValue, Script, Value, aio::MultiplexedConnection, from_redis_value_ref};
 
 use crate::support::Server;
 
@@ -28,16 +28,17 @@ async fn recipe_rejects_stale_tokens_and_invalid_fences() {
     let mut connection = client.get_multiplexed_async_connection().await.unwrap();
     let (earlier, later) = (FencingToken::new(FencingToken::MAX.get() - 1), FencingToken::MAX);
 
-    set_fenced(&mut connection, "a", "first", earlier).await.unwrap();
-    set_fenced(&mut connection, "a", "second", later).await.unwrap();
-    set_fenced(&mut connection, "a", "third", later).await.unwrap();
-    let error = set_fenced(&mut connection, "a", "stale", earlier).await.unwrap_err();
+    assert_eq!(increment(&mut connection, "a", earlier).await.unwrap(), 1);
+    assert_eq!(increment(&mut connection, "a", earlier).await.unwrap(), 2);
+
+    // A read alone excludes the earlier holder.
+    let get = "return redis.call('GET', KEYS[1])";
+    assert_eq!(run_fenced::<i64>(&mut connection, get, "a", &[], later).await.unwrap(), 2);
+    let error = increment(&mut connection, "a", earlier).await.unwrap_err();
     assert_eq!(error.downcast_ref(), Some(&StaleToken { presented: earlier, newest: later }));
 
     server.ok(&["SET", Fence::of("a").key(), "not a token"]);
-    let error = set_fenced(&mut connection, "a", "unchecked", later).await.unwrap_err();
+    let error = increment(&mut connection, "a", later).await.unwrap_err();
     assert!(!error.is::<StaleToken>(), "{error}");
-
-    let stored: String = redis::cmd("GET").arg("a").query_async(&mut connection).await.unwrap();
-    assert_eq!(stored, "third");
+    assert_eq!(server.get("a").as_deref(), Some("2"));
 }

@@ -1,4 +1,4 @@
-//! Fenced writes on a real server.
+//! Fenced reads and writes on a real server.
 
 use std::time::Duration;
 
@@ -75,13 +75,15 @@ async fn invalid_token_is_not_sent() {
     assert_eq!(server.keys(), [""; 0]);
 }
 
-/// Returns the error from each kind of write, and asserts that nothing changed.
+/// Returns the error from each kind of call, and asserts that nothing changed.
 async fn refused(server: &Server, client: &Client, fence: &Fence) -> Vec<WriteError> {
     let before = everything(server);
     let script = FencedScript::new("return redis.call('SET', KEYS[1], 'x')");
     let errors = vec![
         fence.set(client, "a", "x", token(34)).await.unwrap_err(),
         fence.hset(client, "{a}:h", "f", "x", token(34)).await.unwrap_err(),
+        fence.get(client, "a", token(34)).await.unwrap_err(),
+        fence.hget(client, "{a}:h", "f", token(34)).await.unwrap_err(),
         fence.claim(client, token(34)).await.unwrap_err(),
         fence.run(client, &script, &["a"], &[], token(34)).await.unwrap_err(),
     ];
@@ -126,6 +128,8 @@ async fn a_value_of_another_type_is_an_error_and_nothing_is_written() {
         ("{a}:l", "list", fence.set(&client, "{a}:l", "y", token(34)).await),
         ("{a}:s", "string", fence.hset(&client, "{a}:s", "f", "y", token(34)).await),
         ("{a}:l", "list", fence.hset(&client, "{a}:l", "f", "y", token(34)).await),
+        ("{a}:h", "hash", fence.get(&client, "{a}:h", token(34)).await.map(drop)),
+        ("{a}:s", "string", fence.hget(&client, "{a}:s", "f", token(34)).await.map(drop)),
     ];
     for (of, type_name, written) in errors {
         let error = written.unwrap_err();
@@ -144,6 +148,7 @@ async fn fenced_write_cannot_target_the_fence_key() {
     for written in [
         fence.set(&client, FENCE, "1", token(34)).await,
         fence.hset(&client, FENCE, "f", "1", token(34)).await,
+        fence.get(&client, FENCE, token(34)).await.map(drop),
         fence.run(&client, &script, &["a", FENCE], &[], token(34)).await.map(drop),
     ] {
         let error = written.unwrap_err();
@@ -163,6 +168,43 @@ async fn values_are_bytes() {
     assert_eq!(server.get("a").as_deref(), Some(""));
     fence.hset(&client, "{a}:h", "\r\n", "12", token(1)).await.unwrap();
     assert_eq!(hget(&server, "{a}:h", "\r\n").as_deref(), Some("12"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_returns_the_stored_bytes() {
+    let server = Server::start();
+    let fence = Fence::of("a");
+    for version in [RespVersion::RESP2, RespVersion::RESP3] {
+        let config = Config { version, ..Config::from_url(&server.url()).unwrap() };
+        let client = Client::new(config, None, None, None);
+        client.init().await.unwrap();
+
+        assert_eq!(fence.get(&client, "{a}:none", token(1)).await.unwrap(), None);
+        for value in [&b""[..], b"12", b"nil", b"QUEUED", &[0, 255, 13, 10]] {
+            fence.set(&client, "a", value, token(1)).await.unwrap();
+            assert_eq!(fence.get(&client, "a", token(1)).await.unwrap().as_deref(), Some(value));
+            fence.hset(&client, "{a}:h", value, value, token(1)).await.unwrap();
+            let read = fence.hget(&client, "{a}:h", value, token(1)).await.unwrap();
+            assert_eq!(read.as_deref(), Some(value));
+        }
+        assert_eq!(fence.hget(&client, "{a}:h", "none", token(1)).await.unwrap(), None);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_of_a_missing_value_excludes_earlier_holders() {
+    let server = Server::start();
+    let client = client(&server.url()).await;
+    let fence = Fence::of("a");
+
+    assert_eq!(fence.get(&client, "a", token(34)).await.unwrap(), None);
+    assert_stale(fence.set(&client, "a", "x", token(33)).await, 33, 34);
+    assert_eq!(fence.hget(&client, "{a}:h", "f", token(35)).await.unwrap(), None);
+    assert_stale(fence.hset(&client, "{a}:h", "f", "x", token(34)).await, 34, 35);
+
+    assert_stale(fence.get(&client, "a", token(34)).await, 34, 35);
+    assert_stale(fence.hget(&client, "{a}:h", "f", token(34)).await, 34, 35);
+    assert_eq!(server.keys(), [FENCE]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -342,6 +384,8 @@ async fn on_a_cluster_a_fence_serves_the_keys_of_its_slot_and_no_others() {
         let fence = Fence::of(resource);
         fence.set(&client, keys[0], "x", token(1)).await.unwrap();
         fence.hset(&client, keys[1], "f", "x", token(1)).await.unwrap();
+        assert!(fence.get(&client, keys[0], token(1)).await.unwrap().is_some());
+        assert!(fence.hget(&client, keys[1], "f", token(1)).await.unwrap().is_some());
     }
     let before = everything(&server);
     for (resource, key) in [("a", "b"), ("a}b", "a}b")] {

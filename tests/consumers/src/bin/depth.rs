@@ -185,6 +185,8 @@ async fn level_9() {
     // Fencing.
     await_each! {
         fence.claim(redis, TOKEN),
+        fence.get(redis, NAME, TOKEN),
+        fence.hget(redis, NAME, NAME, TOKEN),
         fence.set(redis, NAME, NAME, TOKEN),
         fence.hset(redis, NAME, NAME, NAME, TOKEN),
         fence.run(redis, any(), &[], &[], TOKEN),

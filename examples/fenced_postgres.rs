@@ -1,10 +1,11 @@
 //! Protects a bank transfer in PostgreSQL with a fencing token.
 //!
-//! Client 1 pauses until its lock expires. Client 2 acquires the lock and makes a transfer. When
-//! client 1 resumes, its transaction is rejected because its token is stale.
+//! Client 1 reads a balance, and pauses inside its transaction until its lock expires. PostgreSQL
+//! ends that idle transaction, so client 2 can make its transfer. When client 1 resumes, it can
+//! neither commit nor start again, because its token is stale.
 //!
 //! Set `DATABASE_URL` and run `cargo run --features postgres --example fenced_postgres`. The
-//! example creates the `quorumlock_fence` table and a temporary table of accounts.
+//! example creates the `quorumlock_fence` table, and replaces the table `example_accounts`.
 #![allow(clippy::print_stdout, reason = "the example prints its progress")]
 #![allow(clippy::disallowed_methods, reason = "the connection task ends with the process")]
 use std::{env, error::Error, time::Duration};
@@ -13,7 +14,7 @@ use quorumlock::{
     FencedGuard, FencingToken, LockOptions, Locker,
     fenced::postgres::{
         CheckError, MIGRATION, check,
-        tokio_postgres::{self, Client, NoTls},
+        tokio_postgres::{self, Client, NoTls, Transaction},
     },
 };
 
@@ -21,21 +22,22 @@ use quorumlock::{
 mod masters;
 use masters::Masters;
 
-const TTL: Duration = Duration::from_millis(600);
-const ACCOUNTS: &str = "CREATE TEMPORARY TABLE accounts (name text PRIMARY KEY, balance bigint);
-    INSERT INTO accounts VALUES ('alice', 100), ('bob', 0);";
-const TAKE: &str = "UPDATE accounts SET balance = balance - $1 WHERE name = 'alice'";
-const GIVE: &str = "UPDATE accounts SET balance = balance + $1 WHERE name = 'bob'";
+const TTL: Duration = Duration::from_secs(2);
+const ACCOUNTS: &str = "
+    DROP TABLE IF EXISTS example_accounts;
+    CREATE TABLE example_accounts (name text PRIMARY KEY, balance bigint NOT NULL);
+    INSERT INTO example_accounts VALUES ('alice', 100), ('bob', 0);";
+/// Longer than any pause between the statements of a healthy transaction, and at most the TTL.
+const LIMIT_IDLE_TIME: &str = "SET LOCAL idle_in_transaction_session_timeout = '2s'";
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let url = env::var("DATABASE_URL").map_err(|_| "set DATABASE_URL to a PostgreSQL URL")?;
-    let (mut database, connection) = tokio_postgres::connect(&url, NoTls).await?;
-    tokio::spawn(connection);
-    database.batch_execute(MIGRATION).await?;
-    database.batch_execute(ACCOUNTS).await?;
+    let mut first_db = open_database().await?;
+    let mut second_db = open_database().await?;
+    first_db.batch_execute(MIGRATION).await?;
+    first_db.batch_execute(ACCOUNTS).await?;
     // Each run starts new lock servers, so discard the token stored by the previous run.
-    database.execute("DELETE FROM quorumlock_fence WHERE resource = 'example:bank'", &[]).await?;
+    first_db.execute("DELETE FROM quorumlock_fence WHERE resource = 'example:bank'", &[]).await?;
 
     let mut masters = Masters::start(3)?;
     println!("Servers: {}\n", masters.description());
@@ -43,25 +45,32 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let second = connect(&masters).await?;
 
     let early = acquire("Client 1", &first).await?;
-    println!("Client 1 reads Alice's balance of 100, then pauses until its lock expires.");
-    tokio::time::sleep(TTL.saturating_mul(2)).await;
+    let paused = begin(&mut first_db, early.token()).await?;
+    let early_balance = balance_of_alice(&paused).await?;
+    println!("Client 1 reads Alice's balance of {early_balance}, then pauses.");
 
     let late = acquire("Client 2", &second).await?;
-    transfer(&mut database, 70, late.token()).await?;
-    println!("Client 2 transfers 70 from Alice to Bob.");
+    let transaction = begin(&mut second_db, late.token()).await?;
+    let balance = balance_of_alice(&transaction).await?;
+    transfer(transaction, balance, 70).await?;
+    println!("Client 2 reads a balance of {balance}, and transfers 70 from Alice to Bob.");
+    late.release().await?;
 
-    assert!(early.is_lost());
     println!("Client 1 resumes and attempts the same transfer without checking its lock.");
-    match transfer(&mut database, 70, early.token()).await {
-        Err(error) if error.is_stale() => println!("The transfer is rejected: {error}"),
-        Err(error) => return Err(error.into()),
+    match transfer(paused, early_balance, 70).await {
+        Err(error) => println!("PostgreSQL has ended its transaction: {error}"),
         Ok(()) => return Err("the stale transfer was accepted".into()),
     }
+    match begin(&mut open_database().await?, early.token()).await {
+        Err(error) if error.is_stale() => println!("A new transaction is rejected: {error}"),
+        Err(error) => return Err(error.into()),
+        Ok(_) => return Err("the stale token was accepted".into()),
+    }
 
-    for row in database.query("SELECT name, balance FROM accounts ORDER BY name", &[]).await? {
+    let accounts = "SELECT name, balance FROM example_accounts ORDER BY name";
+    for row in second_db.query(accounts, &[]).await? {
         println!("Balance of {}: {}", row.try_get::<_, &str>(0)?, row.try_get::<_, i64>(1)?);
     }
-    late.release().await?;
 
     if masters.kill_minority() {
         println!("\nKilled one lock server. Tokens keep increasing:");
@@ -70,16 +79,40 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-async fn transfer(
-    database: &mut Client,
-    amount: i64,
-    token: FencingToken,
-) -> Result<(), CheckError> {
-    let transaction = database.transaction().await?;
+/// Starts a transaction. One check, before any read, protects both its reads and its writes.
+async fn begin(db: &mut Client, token: FencingToken) -> Result<Transaction<'_>, CheckError> {
+    let transaction = db.transaction().await?;
+    transaction.batch_execute(LIMIT_IDLE_TIME).await?;
     check(&transaction, "example:bank", token).await?;
-    transaction.execute(TAKE, &[&amount]).await?;
-    transaction.execute(GIVE, &[&amount]).await?;
+    Ok(transaction)
+}
+
+async fn balance_of_alice(transaction: &Transaction<'_>) -> Result<i64, tokio_postgres::Error> {
+    let read = "SELECT balance FROM example_accounts WHERE name = 'alice'";
+    transaction.query_one(read, &[]).await?.try_get(0)
+}
+
+/// Moves `amount` to Bob, if the `balance` that this transaction has read covers it.
+async fn transfer(
+    transaction: Transaction<'_>,
+    balance: i64,
+    amount: i64,
+) -> Result<(), Box<dyn Error>> {
+    if balance < amount {
+        return Err("insufficient funds".into());
+    }
+    let take = "UPDATE example_accounts SET balance = $1 WHERE name = 'alice'";
+    transaction.execute(take, &[&balance.saturating_sub(amount)]).await?;
+    let give = "UPDATE example_accounts SET balance = balance + $1 WHERE name = 'bob'";
+    transaction.execute(give, &[&amount]).await?;
     Ok(transaction.commit().await?)
+}
+
+async fn open_database() -> Result<Client, Box<dyn Error>> {
+    let url = env::var("DATABASE_URL").map_err(|_| "set DATABASE_URL to a PostgreSQL URL")?;
+    let (client, connection) = tokio_postgres::connect(&url, NoTls).await?;
+    tokio::spawn(connection);
+    Ok(client)
 }
 
 async fn connect(masters: &Masters) -> Result<Locker, Box<dyn Error>> {

@@ -1,7 +1,7 @@
 //! Protects an account balance in Redis with a fencing token.
 //!
-//! Alice pauses until her lock expires. Bob acquires the lock and updates the balance. When Alice
-//! resumes, her write is rejected because her token is stale.
+//! Alice reads the balance, and pauses until her lock expires. Bob acquires the lock and reads the
+//! same balance. Alice then writes before Bob does, but his read has already made her token stale.
 //!
 //! Run with `cargo run --example fenced_redis`. If neither Redis, Valkey nor Docker is available,
 //! the servers are simulated and the balance is kept in memory.
@@ -19,19 +19,32 @@ mod masters;
 use masters::Masters;
 
 const TTL: Duration = Duration::from_millis(600);
+const ACCOUNT: &str = "account:7";
 
-/// A store that checks the token and writes the balance atomically.
+/// A store that checks the token with every read and every write.
 enum Accounts {
     Redis(Fence, Client),
-    Memory(Resources<String>),
+    Memory(Resources<u64>),
 }
 
 impl Accounts {
-    async fn set(&self, balance: &str, token: FencingToken) -> Result<(), Box<dyn Error>> {
+    async fn read(&self, token: FencingToken) -> Result<u64, Box<dyn Error>> {
         match self {
-            Self::Redis(fence, client) => fence.set(client, "account:7", balance, token).await?,
+            Self::Redis(fence, client) => {
+                let stored = fence.get(client, ACCOUNT, token).await?.ok_or("no such account")?;
+                Ok(String::from_utf8(stored)?.parse()?)
+            }
+            Self::Memory(resources) => Ok(resources.write(ACCOUNT, token, |balance| *balance)?),
+        }
+    }
+
+    async fn write(&self, balance: u64, token: FencingToken) -> Result<(), Box<dyn Error>> {
+        match self {
+            Self::Redis(fence, client) => {
+                fence.set(client, ACCOUNT, balance.to_string(), token).await?;
+            }
             Self::Memory(resources) => {
-                resources.write("account:7", token, |value| balance.clone_into(value))?;
+                resources.write(ACCOUNT, token, |stored| *stored = balance)?;
             }
         }
         Ok(())
@@ -47,7 +60,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         Some(url) => {
             let client = Client::new(Config::from_url(url)?, None, None, None);
             client.init().await?;
-            Accounts::Redis(Fence::of("account:7"), client)
+            Accounts::Redis(Fence::of(ACCOUNT), client)
         }
         None => Accounts::Memory(Resources::new()),
     };
@@ -56,19 +69,23 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let bob = connect(&masters).await?;
 
     let alice_guard = acquire("Alice", &alice).await?;
-    println!("Alice reads a balance of 100, then pauses until her lock expires.");
+    accounts.write(100, alice_guard.token()).await?;
+    let alice_balance = accounts.read(alice_guard.token()).await?;
+    println!("Alice reads a balance of {alice_balance}, then pauses until her lock expires.");
     tokio::time::sleep(TTL.saturating_mul(2)).await;
 
     let bob_guard = acquire("Bob", &bob).await?;
-    accounts.set("50", bob_guard.token()).await?;
-    println!("Bob withdraws 50 and writes a balance of 50.");
+    let bob_balance = accounts.read(bob_guard.token()).await?;
+    println!("Bob reads a balance of {bob_balance}.");
 
-    assert!(alice_guard.is_lost());
-    println!("Alice resumes without checking her lock, withdraws 70 and writes a balance of 30.");
-    match accounts.set("30", alice_guard.token()).await {
-        Ok(()) => return Err("Bob's withdrawal was overwritten".into()),
-        Err(error) => println!("The write is rejected: {error}"),
+    println!("Alice resumes without checking her lock, and withdraws 70.");
+    match accounts.write(withdraw(alice_balance, 70)?, alice_guard.token()).await {
+        Ok(()) => return Err("Bob is about to overwrite Alice's withdrawal".into()),
+        Err(error) => println!("Her write is rejected: {error}"),
     }
+
+    accounts.write(withdraw(bob_balance, 40)?, bob_guard.token()).await?;
+    println!("Bob withdraws 40. The balance is {}.", accounts.read(bob_guard.token()).await?);
     bob_guard.release().await?;
 
     if masters.kill_minority() {
@@ -76,6 +93,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
     acquire("Alice", &alice).await?.release().await?;
     Ok(())
+}
+
+fn withdraw(balance: u64, amount: u64) -> Result<u64, &'static str> {
+    balance.checked_sub(amount).ok_or("insufficient funds")
 }
 
 async fn connect(masters: &Masters) -> Result<Locker, Box<dyn Error>> {

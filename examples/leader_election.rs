@@ -15,7 +15,7 @@ async fn replica(name: &str, locker: &Locker, started: Instant) -> Result<(), Le
     let lead = locker.lead_with("leader", async |term| {
         log(&format!("became the leader with token {}", term.token()));
         for job in 1..=5 {
-            // A real job should send the token with its writes. See the `fenced` module.
+            // A real job should present the token with its reads and writes. See the `fenced` module.
             sleep(Duration::from_secs(1)).await;
             log(&format!("started job {job}"));
         }

@@ -65,8 +65,8 @@
 //!
 //! A paused process can resume and write after its lock has expired. To prevent that,
 //! [`Locker::acquire_fenced`] gives each holder an increasing token, and your storage rejects any
-//! token below the greatest it has seen. The [`fenced`] module implements this check for
-//! SQL databases, Redis and in-memory values.
+//! token below the greatest it has seen. **Present the token before you read, and again when you
+//! write.** The [`fenced`] module implements this check for SQL databases, Redis and in-memory values.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread", start_paused = true)]
@@ -75,7 +75,8 @@
 //! let balances = quorumlock::fenced::memory::Resources::<i64>::new();
 //!
 //! let guard = locker.acquire_fenced("account:7").await?;
-//! balances.write("account:7", guard.token(), |balance| *balance += 100)?;
+//! let balance = balances.write("account:7", guard.token(), |stored| *stored)?; // A fenced read.
+//! balances.write("account:7", guard.token(), |stored| *stored = balance + 100)?;
 //! guard.release().await?;
 //! # Ok(())
 //! # }

@@ -6,9 +6,12 @@
 //! let accounts = Resources::<i64>::new();
 //! let (late, current) = (FencingToken::new(33), FencingToken::new(34));
 //!
-//! accounts.write("alice", current, |balance| *balance += 100)?;
-//! let refused = accounts.write("alice", late, |balance| *balance += 100).unwrap_err();
+//! // A closure that only returns the value is a fenced read: it raises the fence too.
+//! let balance = accounts.write("alice", current, |balance| *balance)?;
+//! let refused = accounts.write("alice", late, |stored| *stored = 50).unwrap_err();
 //! assert_eq!(refused.newest, current);
+//!
+//! accounts.write("alice", current, |stored| *stored = balance + 100)?;
 //! assert_eq!(accounts.get("alice"), Some(100));
 //! # Ok::<(), quorumlock::fenced::StaleToken>(())
 //! ```
@@ -91,6 +94,9 @@ impl<T> Resources<T> {
 
     /// Returns a clone of the value, or `None` if it was never written. Blocks during a write to
     /// it.
+    ///
+    /// This does not raise the fence. If a later write depends on the value, read it with
+    /// [`write`](Self::write) instead.
     #[must_use]
     pub fn get(&self, resource: &str) -> Option<T>
     where

@@ -3,6 +3,10 @@
 //! **A fencing token only protects data if the storage checks it.** A paused holder can resume and
 //! write after its lock has expired, and only the resource it writes to can reject that write.
 //!
+//! **Present the token before you read, and again when you write.** A resource accepts an expired
+//! holder's write until the next holder presents its token. If that happens only with its write, it
+//! can overwrite an update that it has not read. In an SQL transaction, one `check` at its start does both.
+//!
 //! Each resource stores the greatest token it has seen, called its *fence*, and rejects smaller
 //! tokens. It accepts an equal token, so that a holder can write more than once. These helpers work
 //! with tokens from any lock backend:
@@ -15,9 +19,7 @@
 //!   and `sqlite` feature, respectively.
 //!
 //! If you implement your own check, it must be atomic with the write. See
-//! [Checking a token](crate::guarantees#checking-a-token) for the other requirements. A resource
-//! accepts an expired holder's write until the next holder presents its token, but still applies
-//! all writes in token order.
+//! [Checking a token](crate::guarantees#checking-a-token) for the other requirements.
 //!
 #![doc = include_str!("sql.md")]
 

@@ -6,13 +6,19 @@
 //!     fenced::postgres::{CheckError, check, tokio_postgres::Client},
 //! };
 //!
-//! async fn pay(client: &mut Client, token: FencingToken) -> Result<(), CheckError> {
-//!     let transaction = client.transaction().await?;
+//! async fn withdraw(db: &mut Client, amount: i64, token: FencingToken) -> Result<bool, CheckError> {
+//!     let tx = db.transaction().await?;
+//!     tx.batch_execute("SET LOCAL idle_in_transaction_session_timeout = '5s'").await?;
 //!     // Check first: older holders cannot change what the transaction reads from here on.
-//!     check(&transaction, "account:7", token).await?;
-//!     transaction.execute("UPDATE accounts SET balance = balance - 100 WHERE id = 7", &[]).await?;
-//!     transaction.commit().await?;
-//!     Ok(())
+//!     check(&tx, "account:7", token).await?;
+//!
+//!     let balance: i64 = tx.query_one("SELECT balance FROM accounts WHERE id = 7", &[]).await?.get(0);
+//!     if balance < amount {
+//!         return Ok(false);
+//!     }
+//!     tx.execute("UPDATE accounts SET balance = $1 WHERE id = 7", &[&(balance - amount)]).await?;
+//!     tx.commit().await?;
+//!     Ok(true)
 //! }
 //! ```
 //!
@@ -42,7 +48,8 @@ use crate::types::FencingToken;
 /// - Roll the transaction back on any error.
 ///
 /// The call blocks while another open transaction has checked the same resource. Set PostgreSQL's
-/// `lock_timeout` to limit the wait.
+/// `idle_in_transaction_session_timeout` before it, as the [guide](crate::guide#fencing-writes) does, so
+/// that a paused holder cannot block the next one indefinitely.
 ///
 /// All isolation levels are supported. At `REPEATABLE READ` and `SERIALIZABLE`, the check fails
 /// with a [retryable](CheckError::is_retryable) error, regardless of the token, if another

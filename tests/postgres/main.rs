@@ -13,6 +13,7 @@ mod checks;
 mod races;
 mod docs;
 mod recipes;
+mod withdrawals;
 mod backend;
 #[cfg(feature = "sqlx")]
 mod sqlx_checks;

@@ -37,6 +37,7 @@ pub mod own_releases;
 pub mod headroom;
 pub mod conformance;
 pub mod sim_world;
+pub mod interleave;
 #[cfg(unix)]
 mod servers;
 

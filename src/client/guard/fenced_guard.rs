@@ -15,8 +15,8 @@ use crate::{
 
 /// A [`LockGuard`] with a fencing token, which is greater than the token of every earlier holder.
 ///
-/// Pass the [`token`](Self::token) with every write. It only protects your data if the storage
-/// rejects stale tokens; the [`fenced`](crate::fenced) module provides such checks.
+/// Present the [`token`](Self::token) before you read, and again when you write. It only protects your
+/// data if the storage rejects stale tokens; the [`fenced`](crate::fenced) module provides such checks.
 ///
 /// Tokens are unique per lock. If one acquisition returns before another starts, it has the smaller
 /// token. This order does not depend on clocks, provided no node loses acknowledged writes.
@@ -84,7 +84,7 @@ impl Guard for FencedGuard {
 }
 
 impl FencedGuard {
-    /// Returns the fencing token to pass with each write.
+    /// Returns the fencing token to present before a read, and with each write.
     #[must_use]
     pub fn token(&self) -> FencingToken {
         self.token

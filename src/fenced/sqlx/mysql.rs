@@ -32,6 +32,11 @@ const READ: &str = "SELECT fence FROM quorumlock_fence WHERE resource = ? FOR UP
 /// 2,048 bytes long. The protected tables must be transactional. If the database loses a commit, for
 /// example in a failover to an asynchronous replica, it also loses the raised fence.
 ///
+/// A holder that is paused inside its transaction blocks the next one. To limit that on MariaDB, run
+/// `SET SESSION idle_transaction_timeout = 5`, in seconds, on each connection. MySQL has no such limit for
+/// transactions. `SET SESSION wait_timeout = 5` has the same effect, but also closes connections that
+/// are idle outside a transaction, so use a separate pool.
+///
 /// # Errors
 ///
 /// - [`CheckError::Stale`]: a larger token was committed, or checked in this transaction.
@@ -53,12 +58,17 @@ const READ: &str = "SELECT fence FROM quorumlock_fence WHERE resource = ? FOR UP
 ///     fenced::sqlx::{CheckError, mysql::check},
 /// };
 ///
-/// async fn pay(pool: &sqlx::MySqlPool, token: FencingToken) -> Result<(), CheckError> {
-///     let mut transaction = check(pool.begin().await?, "account:7", token).await?;
-///     sqlx::query("UPDATE accounts SET balance = balance - 100 WHERE id = 7")
-///         .execute(&mut *transaction)
-///         .await?;
-///     Ok(transaction.commit().await?)
+/// async fn withdraw(pool: &sqlx::MySqlPool, amount: i64, token: FencingToken) -> Result<bool, CheckError> {
+///     let mut tx = check(pool.begin().await?, "account:7", token).await?;
+///     let read = sqlx::query_scalar("SELECT balance FROM accounts WHERE id = 7");
+///     let balance: i64 = read.fetch_one(&mut *tx).await?;
+///     if balance < amount {
+///         return Ok(false);
+///     }
+///     let write = sqlx::query("UPDATE accounts SET balance = ? WHERE id = 7");
+///     write.bind(balance - amount).execute(&mut *tx).await?;
+///     tx.commit().await?;
+///     Ok(true)
 /// }
 /// ```
 pub async fn check<'c>(

@@ -28,7 +28,8 @@ const RAISE: &str = "
 /// back on any error. A stale holder therefore cannot write, even if it ignores the error.
 ///
 /// The check takes the database's write lock until the transaction ends. If the locks are in the same
-/// file, they cannot be renewed during that time.
+/// file, they cannot be renewed during that time. SQLite cannot end an idle transaction, so a holder
+/// that is paused inside one blocks all writers until it resumes or exits.
 ///
 /// # Errors
 ///
@@ -49,12 +50,17 @@ const RAISE: &str = "
 ///     fenced::sqlx::{CheckError, sqlite::check},
 /// };
 ///
-/// async fn pay(pool: &sqlx::SqlitePool, token: FencingToken) -> Result<(), CheckError> {
-///     let mut transaction = check(pool.begin().await?, "account:7", token).await?;
-///     sqlx::query("UPDATE accounts SET balance = balance - 100 WHERE id = 7")
-///         .execute(&mut *transaction)
-///         .await?;
-///     Ok(transaction.commit().await?)
+/// async fn withdraw(pool: &sqlx::SqlitePool, amount: i64, token: FencingToken) -> Result<bool, CheckError> {
+///     let mut tx = check(pool.begin().await?, "account:7", token).await?;
+///     let read = sqlx::query_scalar("SELECT balance FROM accounts WHERE id = 7");
+///     let balance: i64 = read.fetch_one(&mut *tx).await?;
+///     if balance < amount {
+///         return Ok(false);
+///     }
+///     let write = sqlx::query("UPDATE accounts SET balance = ? WHERE id = 7");
+///     write.bind(balance - amount).execute(&mut *tx).await?;
+///     tx.commit().await?;
+///     Ok(true)
 /// }
 /// ```
 pub async fn check<'c>(

@@ -1,4 +1,5 @@
-//! Writes that check a fencing token.
+//! Reads and writes that check a fencing token.
 
 mod redis_crate;
+mod withdrawals;
 mod writes;

@@ -15,16 +15,20 @@ mod admit;
 use std::sync::Arc;
 
 use quorumlock::{
-    Locker,
+    FencingToken, Locker,
     conformance::Suite,
+    fenced::sqlx::mysql::{MIGRATION, check},
     store::{Entry, MySqlStore, Probe, Store},
 };
-use sqlx::{MySqlPool, mysql::MySqlPoolOptions};
-use tokio::task::spawn_blocking;
+use sqlx::{Connection, Executor, MySqlConnection, MySqlPool, mysql::MySqlPoolOptions};
+use tokio::{task::spawn_blocking, time::timeout};
 
 use crate::{
     sql,
-    support::{mysql::MySql, timing::HOUR},
+    support::{
+        mysql::{MySql, is_mariadb},
+        timing::{HOUR, LIMIT},
+    },
 };
 
 fn store(server: &MySql) -> MySqlStore {
@@ -99,6 +103,25 @@ async fn versions_increase_across_deletion_even_if_the_clock_is_behind() {
 async fn stale_tokens_are_rejected() {
     let server = MySql::start();
     sql::check_fences!(mysql, MySqlPool::connect(&server.url()).await.unwrap());
+}
+
+#[tokio::test]
+async fn documented_timeout_ends_the_transaction_of_a_paused_holder() {
+    let limit = if is_mariadb() { "idle_transaction_timeout" } else { "wait_timeout" };
+    let docs = include_str!("../../../src/fenced/sqlx/mysql.rs");
+    assert!(docs.contains(&format!("`SET SESSION {limit} = 5`")));
+
+    let server = MySql::start();
+    server.sql(MIGRATION);
+    let mut alice = MySqlConnection::connect(&server.url()).await.unwrap();
+    let mut bob = MySqlConnection::connect(&server.url()).await.unwrap();
+    let mut paused = check(alice.begin().await.unwrap(), "a", FencingToken::new(1)).await.unwrap();
+    // A short limit that was set earlier could end the session of a slow test.
+    paused.execute(format!("SET SESSION {limit} = 1").as_str()).await.unwrap();
+
+    let later = check(bob.begin().await.unwrap(), "a", FencingToken::new(2));
+    timeout(LIMIT, later).await.unwrap().unwrap().commit().await.unwrap();
+    paused.commit().await.unwrap_err();
 }
 
 #[tokio::test(start_paused = true)]

@@ -13,7 +13,7 @@ A holder reads a counter, and writes it 6 s later unless stated, which is before
 Each client has one thread, and is frozen by blocking that thread.";
 
 const NOTES: &str = "\
-Only quorumlock issues fencing tokens, so only it has a column for a counter that checks them. The fence does not prevent an overlap; it rejects the earlier holder's write.
+Only quorumlock issues fencing tokens, so only it has a column for them, which replays each trial on a counter that checks the token at every read and write. The fence does not prevent an overlap; it rejects the earlier holder's write.
 
 distributed-lock-redis runs with its default timeouts, scaled from its TTL of 30 s, and our retry loop, because it does not wait. \
 With a URL instead of your own fred client, it does not reconnect to a restarted node, which explains its outages after restarts. On a quorum, the keys of a failed attempt can block the next one, and its renewal task sometimes panics, which counts as a lost lock.";

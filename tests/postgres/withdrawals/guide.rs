@@ -1,0 +1,33 @@
+use quorumlock::{
+    FencedGuard, Locker, RunError,
+    fenced::postgres::{CheckError, check, tokio_postgres::{self, Client}},
+};
+
+#[derive(Debug, thiserror::Error)]
+enum PayError {
+    #[error(transparent)]
+    Lock(#[from] RunError),
+    #[error(transparent)]
+    Fence(#[from] CheckError),
+    #[error(transparent)]
+    Database(#[from] tokio_postgres::Error),
+}
+
+async fn pay(locker: &Locker, db: &mut Client) -> Result<bool, PayError> {
+    locker.run("account:7", async |guard| withdraw(guard, db, 10).await).await
+}
+
+async fn withdraw(guard: &FencedGuard, db: &mut Client, amount: i64) -> Result<bool, PayError> {
+    let tx = db.transaction().await?;
+    tx.batch_execute("SET LOCAL idle_in_transaction_session_timeout = '5s'").await?;
+    check(&tx, "account:7", guard.token()).await?;
+
+    let row = tx.query_one("SELECT balance FROM accounts WHERE id = 7", &[]).await?;
+    let balance: i64 = row.get(0);
+    if balance < amount {
+        return Ok(false);
+    }
+    tx.execute("UPDATE accounts SET balance = $1 WHERE id = 7", &[&(balance - amount)]).await?;
+    tx.commit().await?;
+    Ok(true)
+}

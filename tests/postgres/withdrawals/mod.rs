@@ -1,0 +1,158 @@
+//! The manual's two withdrawals, in every interleaving of two holders.
+
+use tokio::sync::Mutex;
+use tokio_postgres::NoTls;
+
+use crate::{
+    docs::sql,
+    support::{
+        interleave::{self, Account, INITIAL_BALANCE, Protocol, Turnstile},
+        postgres::{Postgres, url_of},
+    },
+};
+
+include!("guide.rs");
+
+struct PostgresAccount<W> {
+    _server: Postgres,
+    admin: Client,
+    holders: Vec<(Turnstile, Mutex<Client>)>,
+    withdraw: W,
+}
+
+async fn connect(turnstile: &Turnstile) -> Client {
+    let url = format!("{}?sslmode=disable", url_of(turnstile.port()));
+    let (client, connection) = tokio_postgres::connect(&url, NoTls).await.unwrap();
+    tokio::spawn(connection);
+    client
+}
+
+async fn account<W>(withdraw: W) -> PostgresAccount<W>
+where
+    W: AsyncFn(&FencedGuard, &mut Client, i64) -> Result<bool, PayError>,
+{
+    let server = Postgres::start();
+    let admin = server.migrated().await;
+    let table = "CREATE TABLE accounts (id bigint PRIMARY KEY, balance bigint NOT NULL)";
+    for statement in [table, "INSERT INTO accounts VALUES (7, 15)", sql("ALTER TABLE accounts")] {
+        admin.batch_execute(statement).await.unwrap();
+    }
+
+    let mut holders = Vec::new();
+    for _ in 0..2 {
+        let turnstile = Turnstile::start(Protocol::Postgres, server.port()).await;
+        let client = connect(&turnstile).await;
+        holders.push((turnstile, Mutex::new(client)));
+    }
+    PostgresAccount { _server: server, admin, holders, withdraw }
+}
+
+impl<W> Account for PostgresAccount<W>
+where
+    W: AsyncFn(&FencedGuard, &mut Client, i64) -> Result<bool, PayError>,
+{
+    fn turnstile(&self, holder: usize) -> &Turnstile {
+        &self.holders[holder].0
+    }
+
+    async fn reset(&self) {
+        for (turnstile, client) in &self.holders {
+            // This waits for the rollback of a dropped transaction. A timeout also ends the session.
+            let mut client = client.lock().await;
+            if client.batch_execute("").await.is_err() {
+                *client = connect(turnstile).await;
+            }
+        }
+        let reset = format!(
+            "DELETE FROM quorumlock_fence; UPDATE accounts SET balance = {INITIAL_BALANCE}, fence = 0"
+        );
+        self.admin.batch_execute(&reset).await.unwrap();
+    }
+
+    async fn withdraw(&self, holder: usize, guard: &FencedGuard, amount: i64) -> bool {
+        let mut client = self.holders[holder].1.lock().await;
+        (self.withdraw)(guard, &mut client, amount).await.unwrap_or(false)
+    }
+
+    async fn balance(&self) -> i64 {
+        self.admin.query_typed("SELECT balance FROM accounts", &[]).await.unwrap()[0].get(0)
+    }
+
+    async fn has_blocked_command(&self) -> bool {
+        let waits = self.admin.query_typed("SELECT FROM pg_locks WHERE NOT granted", &[]).await;
+        !waits.unwrap().is_empty()
+    }
+}
+
+/// Writes with the statement of "Checking a token", after a `read` that takes the ID and the token.
+async fn withdraw_by_column(
+    read: &str,
+    guard: &FencedGuard,
+    db: &Client,
+    amount: i64,
+) -> Result<bool, PayError> {
+    let (id, token) = (7_i64, i64::try_from(guard.token()).unwrap());
+    let Some(row) = db.query_opt(read, &[&id, &token]).await? else { return Ok(false) };
+    let balance = row.get::<_, i64>(0) - amount;
+    Ok(db.execute(sql("UPDATE accounts SET balance"), &[&id, &token, &balance]).await? == 1)
+}
+
+#[test]
+fn guide_contains_the_tested_withdrawal() {
+    assert!(include_str!("../../../docs/guide.md").contains(include_str!("guide.rs")));
+}
+
+#[tokio::test]
+async fn guide_pays_until_the_balance_is_too_low() {
+    let mut account = account(withdraw).await;
+    let locker = Locker::open("memory://").await.unwrap();
+    assert!(pay(&locker, &mut account.admin).await.unwrap());
+    assert!(!pay(&locker, &mut account.admin).await.unwrap());
+    assert_eq!(account.balance().await, 5);
+}
+
+#[tokio::test]
+async fn transaction_loses_no_update_in_any_interleaving() {
+    assert_eq!(interleave::lost_updates(&account(withdraw).await).await, [""; 0]);
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn paused_transaction_blocks_its_successor_only_until_the_timeout() {
+    assert_eq!(interleave::assert_paused_holder_blocks_nobody(&account(withdraw).await).await, 6);
+}
+
+#[tokio::test]
+async fn transaction_that_reads_before_its_check_loses_an_update() {
+    let account = account(async |guard: &FencedGuard, db: &mut Client, amount: i64| {
+        let tx = db.transaction().await?;
+        let balance: i64 = tx.query_one("SELECT balance FROM accounts", &[]).await?.get(0);
+        check(&tx, "account:7", guard.token()).await?;
+        tx.execute("UPDATE accounts SET balance = $1", &[&(balance - amount)]).await?;
+        tx.commit().await?;
+        Ok(true)
+    })
+    .await;
+    assert_ne!(interleave::lost_updates(&account).await, [""; 0]);
+}
+
+#[tokio::test]
+async fn fence_column_loses_no_update_in_any_interleaving() {
+    let account = account(async |guard: &FencedGuard, db: &mut Client, amount: i64| {
+        withdraw_by_column(sql("UPDATE accounts SET fence"), guard, db, amount).await
+    })
+    .await;
+    assert_eq!(interleave::lost_updates(&account).await, [""; 0]);
+    assert_eq!(interleave::assert_paused_holder_blocks_nobody(&account).await, 2);
+}
+
+#[tokio::test]
+async fn fence_column_that_checks_only_writes_loses_an_update() {
+    let account = account(async |guard: &FencedGuard, db: &mut Client, amount: i64| {
+        let read = "SELECT balance, $2::bigint FROM accounts WHERE id = $1";
+        withdraw_by_column(read, guard, db, amount).await
+    })
+    .await;
+    // Both read, in either order, and Alice writes first.
+    assert_eq!(interleave::lost_updates(&account).await, ["ABA", "BAA"]);
+}

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     LIMIT, run,
-    support::{Fleet, Server},
+    support::{Fleet, Server, eventually},
     text,
 };
 
@@ -303,4 +303,36 @@ fn given_prefix_is_not_dropped_for_the_old_config_file() {
 
     let options = ["--yes", "--key-prefix", "a:", "--from-config", file.to_str().unwrap()];
     assert_reset(&new, &options, 64, "set key_prefix in");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_client_of_a_longer_list_does_not_block_the_reset() {
+    let new = Fleet::start(5);
+    let old = new[0].url();
+    assert_eq!(run_job(std::slice::from_ref(&old)).await, Once::Ran(()));
+
+    // The client marks two of the added servers before the old one replies.
+    [0, 3, 4].into_iter().for_each(|node| new[node].freeze());
+    let refused = builder(&new.urls()).existing_fleet().ttl(30 * TTL).connect_lazy().unwrap();
+    eventually("markers", LIMIT, || new[1].get(MARKER).and(new[2].get(MARKER)).is_some());
+    new[0].thaw();
+    let is_refused = |node: usize| matches!(refused.nodes()[node].state, NodeState::Refused { .. });
+    eventually("the refusal", LIMIT, || (0..3).all(is_refused));
+    refused.shutdown().await;
+    [3, 4].into_iter().for_each(|node| new[node].thaw());
+
+    builder(&new.urls()).prepare_reset(builder(&[old])).await.map(drop).unwrap();
+}
+
+#[tokio::test]
+async fn doctor_fails_after_a_change_that_no_client_could_detect() {
+    let new = Fleet::start(3);
+    assert_eq!(run_job(&[new[0].url()]).await, Once::Ran(()));
+    new[0].freeze();
+    assert_eq!(run_job(&new.urls()).await, Once::Ran(()));
+    new[0].thaw();
+
+    let output = run(&new, &["doctor"]);
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(text(&output.stdout).contains("a different node list"), "{output:?}");
 }

@@ -36,6 +36,19 @@ impl Fleet {
 
     /// Returns the state that an ordinary client would report for the node after connecting.
     pub(super) fn forecast(&self, index: usize, view: &FleetView, at: &At) -> NodeState {
+        let state = self.forecast_by_markers(index, view, at);
+
+        // A first admission inherits no elapsed quarantine while a node may hide another list.
+        let mut nodes = view.nodes.iter().zip(&view.unreachable);
+        let lacks_node = nodes.any(|(node, is_unreachable)| node.is_none() && *is_unreachable);
+        if state == NodeState::Voting && lacks_node && self.awaits_first_admission(view) {
+            let why = "the fleet is new and lacks a node; a locking client must stay connected for up to 10 s";
+            return NodeState::Quarantined { until: None, why: why.to_owned() };
+        }
+        state
+    }
+
+    fn forecast_by_markers(&self, index: usize, view: &FleetView, at: &At) -> NodeState {
         let observed = match self.outlook(index, view, at) {
             Outlook::Decided(state) => return state,
             Outlook::Unused(observed) => observed,

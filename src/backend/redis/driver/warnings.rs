@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use super::timing::MAX_CLOCK_OFFSET;
-use crate::backend::redis::protocol::Inspection;
+use crate::backend::redis::{protocol::Inspection, safety::admission::Refusal};
 
 #[derive(Debug, Default)]
 pub(super) struct Warnings {
     warned_of_clocks: bool,
     warned_of_eviction: bool,
+    warned_of_other_list: bool,
 }
 
 impl Warnings {
@@ -16,6 +17,19 @@ impl Warnings {
     pub(super) fn inspected(&mut self, info: &Inspection, unix_ms: u64) {
         self.warn_of_clocks(info, unix_ms);
         self.warn_of_eviction(info);
+    }
+
+    /// Warns if the node belongs to another list, although this client's fleet is in use.
+    pub(super) fn refused(&mut self, node: &str, refusal: &Refusal) {
+        let Refusal::OtherMembers(members) = refusal else { return };
+        if !self.warned_of_other_list {
+            self.warned_of_other_list = true;
+            tracing::warn!(
+                node,
+                other_list = members,
+                "the node belongs to a different node list, so a lock can get two holders; stop the clients of that list, and see \"Changing the list of nodes\" in docs/operations.md"
+            );
+        }
     }
 
     fn warn_of_clocks(&mut self, info: &Inspection, unix_ms: u64) {

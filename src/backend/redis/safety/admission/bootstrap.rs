@@ -36,6 +36,7 @@ impl Fleet {
         self.note_own_markers(view, now);
         self.note_ttls(view);
         self.note_removals(view);
+        self.note_other_lists(view, now);
         if self.is_bootstrap_settled(view, now) {
             self.note_bootstrap(view, unix_ms);
         }

@@ -5,6 +5,7 @@ mod deployment;
 mod floor;
 mod layout;
 mod model;
+mod other_lists;
 mod progress;
 mod reset;
 

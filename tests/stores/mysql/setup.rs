@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use quorumlock::{ConnectError, Locker, store::MySqlStore};
+use quorumlock::{ConnectError, Locker, conformance::internal::eventually, store::MySqlStore};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use sqlx::{Executor, mysql::MySqlPoolOptions};
 
@@ -136,4 +136,35 @@ async fn tls_verifies_the_server() {
         assert!(refusal(&url).await.contains("certificate"));
     }
     refusal(&format!("{}?ssl-mode=DISABLED", server.url())).await;
+}
+
+#[tokio::test]
+async fn running_client_recovers_once_it_may_create_the_tables() {
+    let server = MySql::start();
+    let url = user(&server, "late", "SELECT, INSERT, UPDATE, DELETE");
+    let locker = Locker::builder().urls(&url).connect_lazy().unwrap();
+    let error = locker.try_acquire("x").await.unwrap_err();
+    assert!(error.to_string().contains("CREATE command denied"), "{error}");
+
+    server.sql("GRANT CREATE ON app.* TO 'late'@'127.0.0.1'");
+    locker.acquire("x").await.unwrap().release().await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn user_that_cannot_see_a_table_starts_no_quarantine() {
+    let server = MySql::start();
+    let other = Locker::open(&server.url()).await.unwrap();
+    let grants = ["entries", "state"].map(|table| {
+        format!("GRANT SELECT, INSERT, UPDATE, DELETE ON quorumlock_{table} TO idle@'127.0.0.1';")
+    });
+    server.sql(&format!("CREATE USER idle@'127.0.0.1'; {}", grants.concat()));
+    let idle = Locker::open(&server.url().replace("root", "idle")).await.unwrap();
+    let generation = || server.sql("SELECT epoch FROM quorumlock_state");
+    let before = generation();
+
+    server.sql("REVOKE ALL ON quorumlock_entries FROM idle@'127.0.0.1'");
+    eventually("a probe of the idle client", async || !idle.is_ready()).await;
+    assert_eq!(generation(), before);
+    other.try_acquire("x").await.unwrap().release().await.unwrap();
 }

@@ -118,6 +118,9 @@ pub struct Locker {
     pub(super) semaphores: Arc<Queues>,
     /// Limits the attempts of all writers that are draining their readers.
     pub(super) fan_out: Arc<Semaphore>,
+    /// Limits the concurrent tries of `acquire_all`. A call that is not polled keeps its permits, so
+    /// no task may wait for one.
+    pub(super) set_tries: Arc<Semaphore>,
     pub(super) startup: Arc<Startup>,
     pub(super) job_poller: Arc<Poller<States>>,
     pub(super) lock_poller: Arc<Poller<PolledLock>>,
@@ -156,8 +159,8 @@ impl Locker {
         });
 
         Self {
-            // Limits the concurrent attempts of all recipes, such as writers that wait for their readers.
             fan_out: Arc::new(Semaphore::new(backend.max_fan_out())),
+            set_tries: Arc::new(Semaphore::new(backend.max_fan_out())),
             job_poller: Arc::new(jobs),
             lock_poller: Arc::new(locks),
             backend,

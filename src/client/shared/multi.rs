@@ -295,7 +295,7 @@ impl Locker {
     /// released, so that the caller never waits for a lock while it holds a later one.
     async fn take_free_prefix<G: Guard>(&self, names: &[String], defaults: LockParams) -> Vec<G> {
         // All calls share this budget, so that they do not delay other locks.
-        let shares = iter::from_fn(|| self.fan_out.try_acquire().ok());
+        let shares = iter::from_fn(|| self.set_tries.try_acquire().ok());
         let shares: Vec<_> = shares.take(names.len()).collect();
         // A single lock is no quicker to try than to wait for.
         if shares.len() < 2 {

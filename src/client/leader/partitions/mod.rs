@@ -113,7 +113,8 @@ impl Locker {
     /// without partitions asks for its share again at growing intervals of up to about five minutes.
     /// If it still fails, those partitions stall for about 25 s each time, and for about 12 s more
     /// per further failing replica. A partition that fails on every replica is retried less often,
-    /// unless there is only one replica, so it can take 25 s to resume after an outage.
+    /// unless there is only one replica, so it can take 25 s to resume after an outage. After an outage that
+    /// fails all work, the shares stay uneven for about a minute, and one replica can get twice its share.
     ///
     /// If a replica leaves within 70 s of joining, even gracefully, the older replicas count no newcomer
     /// for 30 s. If a later replica also leaves early within ten minutes, they log a warning, and for

@@ -101,6 +101,8 @@ async fn leader(locker: Locker, journal: Journal, stop: CancellationToken) -> Ou
             }
         }
     };
-    locker.lead_until("outbox-relay", DRAIN, stop.cancelled(), term).await?;
+    while !stop.is_cancelled() {
+        locker.lead_until("outbox-relay", DRAIN, stop.cancelled(), term).await?;
+    }
     Ok(())
 }

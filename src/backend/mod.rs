@@ -14,6 +14,8 @@ mod abandoned;
 mod relogin;
 pub(crate) mod headroom;
 pub(crate) mod outage_log;
+#[cfg(any(feature = "etcd", feature = "mysql", feature = "postgres"))]
+pub(crate) mod certificate_advice;
 pub(crate) mod interface;
 mod batches;
 #[cfg(feature = "cli")]

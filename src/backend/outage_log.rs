@@ -6,10 +6,13 @@ use std::{fmt::Display, mem, time::Duration};
 
 use tokio::time::Instant;
 
-use super::headroom;
+use super::{
+    headroom,
+    status::{NodeState, StatusReceiver},
+};
 use crate::{
     runtime::Mutex,
-    types::{AcquireError, NodeOutcome, NodeReport},
+    types::{AcquireError, NodeOutcome, NodeReport, quorum},
 };
 
 /// How long a fault must last to be worth a warning.
@@ -19,7 +22,11 @@ const MAX_GAP: Duration = Duration::from_secs(60);
 
 /// Shared by all acquisitions on one set of nodes.
 #[derive(Debug, Default)]
-pub(crate) struct OutageLog(Mutex<Option<Outage>>);
+pub(crate) struct OutageLog {
+    outage: Mutex<Option<Outage>>,
+    /// Empty on etcd, which reports a held lock only if it accepts writes.
+    nodes: Vec<StatusReceiver>,
+}
 
 #[derive(Debug)]
 struct Outage {
@@ -45,6 +52,10 @@ impl Outage {
 }
 
 impl OutageLog {
+    pub(crate) fn new(nodes: Vec<StatusReceiver>) -> Self {
+        Self { outage: Mutex::default(), nodes }
+    }
+
     /// Records an attempt that has failed, and that may be repeated.
     pub(crate) fn attempt_failed(&self, error: &AcquireError) {
         self.record_error(error, WARN_AFTER);
@@ -60,16 +71,32 @@ impl OutageLog {
         self.record(&format_args!("[{nodes}]"), WARN_AFTER);
     }
 
-    /// Records that the nodes have granted a lock, have reported it as held, or have recovered.
+    /// Records that the nodes have granted a lock, or have recovered.
     pub(crate) fn end(&self) {
-        *self.0.lock() = None;
+        *self.outage.lock() = None;
+    }
+
+    /// Records that the nodes have reported a lock as held. A server that refuses writes can still do that.
+    pub(crate) fn found_held(&self) {
+        let is_failing = self.outage.lock().is_some();
+        if is_failing && !self.are_writes_refused() {
+            self.end();
+        }
+    }
+
+    fn are_writes_refused(&self) -> bool {
+        let states: Vec<_> = self.nodes.iter().map(|node| node.status().state).collect();
+        let voting = states.iter().filter(|state| **state == NodeState::Voting).count();
+        let has_unwritable =
+            states.iter().any(|state| matches!(state, NodeState::Unwritable { .. }));
+        has_unwritable && voting < quorum(states.len())
     }
 
     fn record_error(&self, error: &AcquireError, min_duration: Duration) {
         // A call that has timed out in the client's own queue knows nothing about the nodes.
         if matches!(error, AcquireError::Contended(attempt) if attempt.nodes.iter().any(has_replied))
         {
-            return self.end();
+            return self.found_held();
         }
         // A lack of headroom has its own warning.
         if let (AcquireError::NoQuorum(attempt), false) = (error, headroom::is_refusal(error)) {
@@ -80,7 +107,7 @@ impl OutageLog {
     fn record(&self, cause: &dyn Display, min_duration: Duration) {
         let now = Instant::now();
         let should_warn =
-            self.0.lock().get_or_insert_with(|| Outage::new(now)).record(now, min_duration);
+            self.outage.lock().get_or_insert_with(|| Outage::new(now)).record(now, min_duration);
         if should_warn {
             tracing::warn!("cannot acquire locks because too few nodes are voting {cause}");
         }

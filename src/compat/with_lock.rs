@@ -42,7 +42,9 @@ pub enum WithLockError<T> {
     #[error("the operation did not start: {0}")]
     Acquire(#[source] AcquireError),
     /// The closure was cancelled because the lock was lost.
-    #[error("the operation was cancelled because the lock was lost")]
+    #[error(
+        "the operation was cancelled because the lock was lost or reached max_hold; a tracing warning names the cause"
+    )]
     Lost,
     /// The closure completed, but the release revealed a loss or was not confirmed.
     #[error("the operation completed, but lock ownership could not be confirmed: {error}")]

@@ -41,9 +41,17 @@ impl FailedAttempt {
         })
     }
 
+    /// What the caller can do about the holder, as a suffix for the error message.
+    fn contention_advice(&self) -> &'static str {
+        if self.nodes.context.has_timed_out { "; to wait longer, raise wait_timeout" } else { "" }
+    }
+
     /// What the caller can do about the missing quorum, as a suffix for the error message.
     fn advice(&self) -> &'static str {
-        if self.has_obstacle(Obstacle::Quarantine) {
+        let is_quarantined = self.has_obstacle(Obstacle::Quarantine);
+        if is_quarantined && self.nodes.context.has_timed_out {
+            "; raise wait_timeout, or call wait_until_ready() to wait until the quarantine ends"
+        } else if is_quarantined {
             "; call wait_until_ready() to wait until the quarantine ends"
         } else if self.has_obstacle(Obstacle::Slowness) && !self.nodes.context.ignores_node_timeout
         {
@@ -102,7 +110,7 @@ impl fmt::Display for FailedAttempt {
 pub enum AcquireError {
     /// The lock is held, concurrent callers split the votes, or many tasks of this client are
     /// already queued for it. A retry may succeed, unless the caller itself runs under the lock.
-    #[error("{context}{cause} {0}", context = .0.nodes.context, cause = .0.contention())]
+    #[error("{context}{cause} {0}{advice}", context = .0.nodes.context, cause = .0.contention(), advice = .0.contention_advice())]
     Contended(FailedAttempt),
     /// Too few nodes could vote, because they are down, slow or quarantined.
     #[error("{context}too few nodes are available {0}{advice}", context = .0.nodes.context, advice = .0.advice())]
@@ -200,6 +208,14 @@ impl AcquireError {
     pub(crate) fn held_because(mut self, cause: impl FnOnce() -> String) -> Self {
         if let Self::Contended(attempt) = &mut self {
             attempt.nodes.context.cause = Some(cause());
+        }
+        self
+    }
+
+    /// Records that the call has ended at its wait timeout.
+    pub(crate) fn timed_out(mut self) -> Self {
+        if let Some(attempt) = self.attempt_mut() {
+            attempt.nodes.context.has_timed_out = true;
         }
         self
     }

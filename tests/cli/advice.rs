@@ -63,7 +63,9 @@ fn existing_fleet_contradicts_new_fleet() {
 #[test]
 fn capital_m_is_explained() {
     let fleet = Fleet::start(1);
-    for (period, has_note) in [("1M", true), ("1h 30M", true), ("1m", false), ("1Min", false)] {
+    for (period, has_note) in
+        [("1M", true), ("1M 2d", true), ("1H30M", false), ("1m", false), ("1Min", false)]
+    {
         let output = run(&fleet, &["run", "--once-per", period, period, "true"]);
         assert!(output.status.success(), "{output:?}");
         assert_eq!(stderr(&output).contains("not months"), has_note, "{output:?}");
@@ -71,6 +73,7 @@ fn capital_m_is_explained() {
 
     let preview = |schedule| run(&fleet, &["cron", "--next", "1", schedule]);
     assert!(stderr(&preview("@every 1M")).contains("720h"));
+    assert_eq!(stderr(&preview("@every 1H30M")), "");
     assert!(preview("@every 720h").status.success());
     assert!(run(&fleet, &["run", "--once-per", "720h", "job", "true"]).status.success());
 }

@@ -7,8 +7,9 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use futures::future::join_all;
 use quorumlock::{
-    Once, RunError, Schedule,
+    LockOptions, Once, RunError, Schedule,
     conformance::internal::{
         Case, HOUR, LIMIT, POLL, SECOND, TTL, all_voting, assert_acquirable, assert_contended,
         assert_waits, connect, eventually, renewed,
@@ -36,6 +37,7 @@ pub(crate) const CASES: &[Case<Faulty>] = cases![
     cancelled_calls_keep_the_ticket_or_release_the_lock,
     clients_recover_after_an_outage,
     work_on_unshared_names_is_never_skipped,
+    local_queue_reports_an_outage_only_during_one,
     holder_and_waiters_survive_maintenance,
     // Last, because its longer TTL would prolong later quarantines.
     lock_survives_a_burst_on_other_names,
@@ -109,6 +111,34 @@ async fn clients_recover_after_an_outage(cx: &Faulty) {
     assert!(new.token() > old.token());
     all_voting(&locker).await;
     assert_acquirable(&cx.client().await, "free").await;
+}
+
+async fn local_queue_reports_an_outage_only_during_one(cx: &Faulty) {
+    let locker = cx.client().await;
+    // The first calls take all turns on the servers, so the last one waits in the client.
+    let error_of_last_call = async |name: &str| {
+        let patient = locker.with_options(LockOptions::new().wait_timeout(HOUR));
+        let impatient = locker.with_options(LockOptions::new().wait_timeout(SECOND));
+        tokio::select! {
+            biased;
+            _ = join_all((0..100).map(|_| patient.acquire(name))) => panic!("{name} was granted"),
+            last = impatient.acquire(name) => last.unwrap_err(),
+        }
+    };
+
+    let held = cx.client().await.acquire("crowded").await.unwrap();
+    let error = error_of_last_call("crowded").await;
+    assert!(error.is_contended(), "{error}");
+    held.release().await.unwrap();
+
+    cx.apply_to_all(Action::Kill);
+    locker.try_acquire("free").await.unwrap_err();
+    eventually("node status to show the outage", async || !locker.is_ready()).await;
+    let error = error_of_last_call("free").await;
+    assert!(error.is_no_quorum(), "{error}");
+
+    cx.apply_to_all(Action::Start);
+    all_voting(&locker).await;
 }
 
 /// The stall outlasts the timeout of a request, which the servers then apply.

@@ -139,3 +139,34 @@ async fn mysql_accepts_an_ipv6_address() {
     let url = format!("{url}?ssl-mode=verify_identity&ssl-ca={ca}");
     assert_ipv6_works(&files, server.port(), &url, &[""]).await;
 }
+
+#[cfg(all(feature = "etcd", feature = "mysql", feature = "postgres"))]
+#[test]
+#[ignore = "slow"]
+fn unknown_issuer_names_the_option_of_each_backend() {
+    use crate::support::{etcd::Etcds, mysql::MySql, postgres::Postgres};
+
+    let (files, untrusted) = (Certificates::generate(), Certificates::generate());
+    let [cert, key] = ["cert", "key"].map(|name| untrusted.path(name));
+    let (_redis, redis_port) = redis(&untrusted, &["--tls-auth-clients", "no"]);
+    let mysql = MySql::with_args(&[&format!("--ssl-cert={cert}"), &format!("--ssl-key={key}")]);
+    let etcds = Etcds::with_tls(&[cert, key]);
+    let postgres = Postgres::start();
+    postgres.write("server.crt", &untrusted.read("cert"));
+    postgres.write("server.key", &untrusted.read("key"));
+    postgres.write("postgresql.auto.conf", "ssl=on");
+    postgres.restart();
+
+    // A CA of the same name would fail with a bad signature instead.
+    let other = rcgen::generate_simple_self_signed(["other".to_owned()]).unwrap();
+    files.write("ca", &other.cert.pem());
+    for (url, option) in [
+        (format!("rediss://127.0.0.1:{redis_port}"), "ca_file in the config file"),
+        (format!("etcds://127.0.0.1:{}", etcds.port(0)), "ca_file in the config file"),
+        (format!("{}?sslmode=verify-full&sslrootcert=system", postgres.tcp_url()), "sslrootcert"),
+        (format!("{}?ssl-mode=verify_identity", mysql.url()), "ssl-ca"),
+    ] {
+        let stderr = String::from_utf8(cli(&files, &url, "", RUN).stderr).unwrap();
+        assert!(stderr.contains(&format!("CA with {option}")), "{url}: {stderr}");
+    }
+}

@@ -16,7 +16,7 @@ use super::{
     timing::{HEDGE_DELAY, RETRY_TIMEOUT},
 };
 use crate::{
-    backend::capacity::InFlight,
+    backend::{capacity::InFlight, certificate_advice::advise_ca},
     runtime::{Mutex, MutexGuard, Spawner, lookup_timer::LookupTimer, watch},
     types::{NodeFailure, NodeName, NodeOutcome, NodeReport},
 };
@@ -220,7 +220,9 @@ fn failure(error: &Error) -> NodeFailure {
         while let Some(deeper) = cause.source() {
             cause = deeper;
         }
-        return NodeFailure::Disconnected { cause: cause.to_string() };
+        return NodeFailure::Disconnected {
+            cause: advise_ca(cause.to_string(), "TlsOptions::ca_file"),
+        };
     }
 
     let message = status.message().to_owned();

@@ -160,7 +160,7 @@ impl Session {
             claims,
             is_backlogged,
             was_new_name: Arc::default(),
-            outage_log: OutageLog::default(),
+            outage_log: OutageLog::new(vec![node.clone()]),
             local_queues: LocalQueues::new(local_waiters),
             local_tries: LocalQueues::new(local_waiters),
             polling: TaskTracker::new(),

@@ -20,7 +20,7 @@ use super::{
     connection::{Connection, describe, text},
     libpq::tls::Tls,
 };
-use crate::runtime::race::Progress;
+use crate::{backend::certificate_advice::advise_ca, runtime::race::Progress};
 
 /// How tokio-postgres rejects a standby or a read-only primary.
 const READ_ONLY: &str = "database does not allow writes";
@@ -124,7 +124,7 @@ pub(super) fn hide_password(cause: String, config: &Config) -> String {
 }
 
 fn refusal(error: &Error) -> Refusal {
-    let mut cause = describe(error);
+    let mut cause = advise_ca(describe(error), "sslrootcert or TlsOptions::ca_file");
     if cause.ends_with(READ_ONLY) {
         cause.push_str("; use the primary's address, or turn off default_transaction_read_only");
     }

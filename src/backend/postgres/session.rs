@@ -118,7 +118,7 @@ impl Session {
             claims,
             renewals,
             listener,
-            outage_log: OutageLog::default(),
+            outage_log: OutageLog::new(vec![node.clone()]),
             local_queues: LocalQueues::of_waiters(),
             polling: TaskTracker::new(),
             node,

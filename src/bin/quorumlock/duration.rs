@@ -21,9 +21,11 @@ pub(crate) fn parse_positive(text: &str) -> Result<Duration, String> {
     if duration.is_zero() { Err("must be greater than zero".into()) } else { Ok(duration) }
 }
 
-/// Whether `text` has the unit `M`, which means minutes here, but months to systemd.
-pub(crate) fn has_capital_m(text: &str) -> bool {
-    text.split(|c: char| !c.is_ascii_alphabetic()).any(|unit| unit == "M")
+/// Whether the first unit in `text` is `M`, which means minutes here, but months to systemd.
+pub(crate) fn may_mean_months(text: &str) -> bool {
+    let from_first_number = text.trim_start_matches(|c: char| !c.is_ascii_digit());
+    let mut units = from_first_number.split(|c: char| !c.is_ascii_alphabetic());
+    units.find(|unit| !unit.is_empty()) == Some("M")
 }
 
 /// Divides a duration, returning zero if `parts` is zero.

@@ -9,7 +9,7 @@ use crate::{
     backend::status::{NodeState, NodeStatus},
     client::locker::{Locker, check_runtime},
     runtime::due_after,
-    types::{AcquireError, FailedAttempt, NodeOutcome, NodeReport, NodeReports},
+    types::{AcquireError, FailedAttempt, NodeFailure, NodeOutcome, NodeReport, NodeReports},
 };
 
 /// How long `wait_until_ready` keeps extending its deadline after it first observes a quarantine.
@@ -143,6 +143,28 @@ impl Locker {
             // Check again when a node's state changes, or at the deadline.
             timeout_at(deadline, events.next()).await.ok();
         }
+    }
+
+    /// Corrects the error of a call for `name` that has only waited behind this client's other calls.
+    /// Those wait for the servers, and not for a holder, while the client is not ready.
+    pub(in crate::client) fn outage_if_unsent(
+        &self,
+        name: &str,
+        error: AcquireError,
+    ) -> AcquireError {
+        let AcquireError::Contended(attempt) = &error else { return error };
+        let unsent = NodeOutcome::Failed(NodeFailure::NotAsked);
+        if attempt.nodes.iter().any(|node| node.outcome != unsent) {
+            return error;
+        }
+
+        let shard = self.for_lock(name);
+        let nodes = shard.nodes();
+        if Readiness::of_quorum(&nodes, shard.backend.quorum_size()) == Readiness::Ready {
+            return error;
+        }
+        let nodes = shard.readiness_reports(nodes);
+        AcquireError::NoQuorum(FailedAttempt { nodes, ..attempt.clone() })
     }
 
     /// Reports why each node cannot vote. A node that can vote appears as pending.

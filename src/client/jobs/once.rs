@@ -38,7 +38,9 @@ pub enum OnceError<T, E> {
     #[error("the job did not start: {0}")]
     Acquire(#[source] AcquireError),
     /// The job was cancelled because the lock was lost. The next call retries it.
-    #[error("the operation was cancelled because the lock was lost")]
+    #[error(
+        "the operation was cancelled because the lock was lost or reached max_hold; a tracing warning names the cause"
+    )]
     Lost,
     /// The job returned an error. The next call retries it.
     #[error("the job failed: {0:#}")]
@@ -100,9 +102,12 @@ impl Locker {
     /// Runs a job unless any replica is running it or has completed it within the last `remember`.
     ///
     /// `body` runs under the lock `name`. If it returns `Ok`, a completion record is stored on the
-    /// servers for `remember`. If it fails, panics or loses the lock, nothing is recorded and the
+    /// servers for `remember`. If it fails, panics or is cancelled by a loss, nothing is recorded and the
     /// next call retries. A crash just before the record is written also causes a second run, so
     /// the job should be safe to repeat.
+    ///
+    /// **A `body` that returns `Ok` counts as a success, even after its lock is lost.** Blocking code
+    /// that stops early at [`is_lost`](LockGuard::is_lost) must return an error.
     ///
     /// The guard has a [`fencing_token`](LockGuard::fencing_token), unless Redis cannot issue one
     /// because the key of the lock's token counter holds other data. The job then runs without it.

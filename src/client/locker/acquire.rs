@@ -104,8 +104,8 @@ impl Locker {
     /// # Waiting
     ///
     /// A client queues at most 100 tasks per lock on the servers, or four on a store other than
-    /// memory. Further tasks queue locally. If they time out there, they return `Contended` with
-    /// `attempts: 0`.
+    /// memory. Further tasks queue locally. If they time out there, they return `Contended`, or
+    /// `NoQuorum` if the client is not [ready](Self::is_ready).
     ///
     /// On Redis, a paused waiter can still receive one hand-off within 5 s of its last request,
     /// which blocks the lock for one TTL. With raw keys or without the ACL permissions for queues,
@@ -271,6 +271,7 @@ impl Locker {
         let acquire = self.startup.before(&*self.backend, acquire);
         let grant = self.background.until_closing(acquire).instrument(span.span.clone()).await;
         let grant = grant.unwrap_or(Err(AcquireError::ShutDown));
+        let grant = grant.map_err(|error| self.outage_if_unsent(name, error));
         waiting.ended(&grant);
         self.note_outage(name, grant.as_ref().err(), if_held);
         span.end(grant.as_ref().map(|grant| is_fenced.then_some(grant.token)), if_held);
@@ -279,7 +280,8 @@ impl Locker {
             if let AcquireError::Contended(attempt) = &mut error {
                 attempt.nodes.context.is_held_locally = self.context.held.contains(name);
             }
-            self.explain(error, name)
+            let error = self.explain(error, name);
+            if if_held == IfHeld::Wait { error.timed_out() } else { error }
         })
     }
 

@@ -76,10 +76,12 @@ impl Locker {
                 Ok(guard) => return Ok(Tried::Acquired(guard)),
                 Err(error) if error.is_contended() => error,
                 Err(error) => {
-                    if deadline > called {
-                        self.backend_for(name).outage_log().gave_up(&error);
+                    let error = error.waited(self.clock.now().since(called));
+                    if deadline <= called {
+                        return Err(error);
                     }
-                    return Err(error.waited(self.clock.now().since(called)));
+                    self.backend_for(name).outage_log().gave_up(&error);
+                    return Err(error.timed_out());
                 }
             };
 

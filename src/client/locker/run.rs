@@ -32,7 +32,8 @@ pub enum RunError {
     Acquire(#[from] AcquireError),
     /// The lock was lost. The work may have been cancelled, or may have finished without the lock.
     #[error(
-        "the lock was lost, so the operation may be incomplete or may have overlapped with another"
+        "the lock was lost or reached max_hold, so the operation may be incomplete or may have overlapped with \
+         another; a tracing warning names the cause"
     )]
     Lost,
 }

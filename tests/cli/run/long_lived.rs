@@ -227,3 +227,20 @@ fn cron_logs_its_time_zone_and_next_run() {
         assert_eq!(line.contains("TZ is ignored"), has_hint, "{line}");
     }
 }
+
+#[test]
+#[ignore = "slow"]
+fn standby_that_starts_in_a_quarantine_logs_its_wait_for_the_leader() {
+    let fleet = Fleet::start(1);
+    let leader = start(&fleet, LEAD, "", WORKER);
+    leader.wait_for_starts(1);
+
+    // The leader keeps its key through the quarantine.
+    fleet[0].del("quorumlock:marker");
+    let standby = start(&fleet, LEAD, "", WORKER);
+    standby.wait_for_log("waiting for a quorum");
+
+    let impatient = run(&fleet, &["run", "-w", "0", "other", "true"]);
+    assert!(text(&impatient.stderr).contains("or use -n"), "{impatient:?}");
+    standby.wait_for_log("waiting for job (held by");
+}

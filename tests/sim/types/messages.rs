@@ -36,6 +36,47 @@ async fn only_a_quarantine_comes_with_advice_to_wait() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_a_wait_that_has_timed_out_names_its_option() {
+    let names_option = |error: &dyn Display| error.to_string().contains("raise wait_timeout");
+    let cluster = SimCluster::new(1);
+    let locker = connect(&cluster).await.with_options(LockOptions::new().wait_timeout(SECOND));
+    let guards = (locker.acquire("a").await, locker.permit("p", 1).await, locker.read("r").await);
+    assert!(names_option(&locker.acquire("a").await.unwrap_err()));
+    assert!(names_option(&locker.acquire_all(["a", "b"]).await.unwrap_err()));
+    assert!(names_option(&locker.permit("p", 1).await.unwrap_err()));
+    assert!(names_option(&locker.write("r").await.unwrap_err()));
+    assert!(!names_option(&locker.try_acquire("a").await.unwrap_err()));
+    drop(guards);
+
+    cluster.crash(0);
+    cluster.restart(0);
+    assert!(names_option(&locker.acquire("a").await.unwrap_err()));
+    assert!(names_option(&locker.try_run("a", succeed).await.unwrap_err()));
+    assert!(!names_option(&locker.try_acquire("a").await.unwrap_err()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn loss_by_max_hold_names_that_option() {
+    let (_cluster, locker) = one_client(1).await;
+    let locker = locker.with_options(LockOptions::new().max_hold(SECOND));
+    let run = locker.acquire("a").await.unwrap().run(sleep(HOUR)).await;
+    let once =
+        locker.once("b", HOUR, async |_| std::future::pending::<Result<(), &str>>().await).await;
+    for error in [run.unwrap_err().to_string(), once.unwrap_err().to_string()] {
+        assert!(error.contains("max_hold"), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn healthy_minority_does_not_look_hung() {
+    let (cluster, locker) = one_client(5).await;
+    (0..3).for_each(|node| cluster.crash(node));
+    let locker = locker.with_options(LockOptions::new().wait_timeout(SECOND));
+    let error = locker.acquire("a").await.unwrap_err().to_string();
+    assert!(error.contains("n3, n4: not awaited") && !error.contains("no reply"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn errors_name_the_requested_permit_or_read_write_lock() {
     let cluster = SimCluster::new(1);
     let locker = Locker::builder().sim(&cluster).wait_timeout(SECOND).connect().await.unwrap();

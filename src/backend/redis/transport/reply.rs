@@ -140,7 +140,10 @@ fn without_password(reply: &str, sent: Option<&Credentials>) -> String {
 /// Turns fred's `Debug` dump of an I/O error into a message.
 pub(super) fn io_message(details: &str) -> String {
     const TLS_ERRORS: [(&str, &str); 7] = [
-        ("UnknownIssuer", "the server's certificate has an unknown issuer; configure its CA"),
+        (
+            "UnknownIssuer",
+            "the server's certificate has an unknown issuer; set its CA with TlsOptions::ca_file",
+        ),
         ("NotValidForName", "the server's certificate is not valid for this host name"),
         ("InvalidCertificate(Expired", "the server's certificate has expired"),
         ("CertificateRequired", "the server requires a client certificate"),

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 
 use sqlx::{Error, mysql::MySqlDatabaseError};
 
-use crate::backend::store::error::StoreError;
+use crate::backend::{certificate_advice::advise_ca, store::error::StoreError};
 
 pub(super) const DUPLICATE_KEY: u16 = 1062;
 pub(super) const SYNTAX: u16 = 1064;
@@ -116,5 +116,9 @@ pub(super) fn of_connection(error: Error) -> StoreError {
     let is_final = matches!(&error, Error::Tls(_) | Error::Configuration(_))
         || matches!(&error, Error::Io(cause) if cause.kind() == ErrorKind::InvalidData);
     let is_final = is_final || error.to_string().contains("authentication plugin");
-    if is_final { StoreError::rejected(error) } else { of_statement(error) }
+    if is_final {
+        StoreError::rejected(advise_ca(error.to_string(), "ssl-ca in the URL"))
+    } else {
+        of_statement(error)
+    }
 }

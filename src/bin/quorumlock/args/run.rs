@@ -41,6 +41,8 @@ pub(crate) struct Run {
     /// Time spent connecting or waiting for a quarantine counts towards this limit. Unreachable
     /// servers are retried for TIME, but at least 2 s; without this option, for 5 s.
     ///
+    /// Unlike with flock, -w 0 is not -n: it also fails in the quarantine after a server's restart.
+    ///
     /// A connection attempt always gets 2 s, or connect_timeout if that is shorter. With slow DNS or
     /// servers that have just started, a limit below 6 s is exceeded by 1 s more. A handshake
     /// or attempt in progress may finish up to a few seconds after the limit.
@@ -101,7 +103,7 @@ pub(crate) struct Period {
 
 impl Period {
     fn parse(text: &str) -> Result<Self, String> {
-        Ok(Self { length: duration::parse(text)?, is_ambiguous: duration::has_capital_m(text) })
+        Ok(Self { length: duration::parse(text)?, is_ambiguous: duration::may_mean_months(text) })
     }
 }
 

@@ -10,6 +10,7 @@ use tracing::Level;
 use super::{mode::Mode, wait::node_states};
 use crate::{
     args::Period,
+    clock,
     output::{
         failure::{note, note_if_interactive},
         show::holder_name,
@@ -20,6 +21,8 @@ use crate::{
 };
 
 const DEFAULT_TTL: Duration = Duration::from_secs(10);
+/// A free lock is granted within this time.
+const ANNOUNCE_AFTER: Duration = Duration::from_secs(1);
 const LONG_TTL: &str = "with a --ttl above 10s, set max_ttl in the config file and in every program that uses these \
     servers, or a restart can allow two holders. From now on, restarted servers are quarantined for this TTL. \
     The lock is renewed automatically, so the command can run longer than the TTL";
@@ -63,17 +66,29 @@ pub(super) async fn refusal(locker: &Locker, name: &str, mode: Mode) -> String {
     format!("cannot acquire {name:?}: {cause}{hint}")
 }
 
-/// Prints the reason for the wait after one second, and then sets `has_waited`. Never resolves.
+/// Prints the reason for the wait after one second, and then sets `has_waited`. If that reason is the
+/// servers, also prints the next one. Never resolves.
 pub(super) async fn report_waiting<T>(
     locker: &Locker,
     name: &str,
     print: fn(&str),
     has_waited: &mut bool,
 ) -> T {
-    sleep(Duration::from_secs(1)).await;
-    announce_wait(locker, name, print).await;
-    *has_waited = true;
-    std::future::pending().await
+    sleep(ANNOUNCE_AFTER).await;
+    loop {
+        let awaits_holder = locker.is_ready();
+        announce_wait(locker, name, print).await;
+        *has_waited = true;
+        if awaits_holder {
+            // Later outages have their own messages.
+            return std::future::pending().await;
+        }
+
+        while !locker.is_ready() {
+            sleep(clock::POLL_INTERVAL).await;
+        }
+        sleep(ANNOUNCE_AFTER).await;
+    }
 }
 
 pub(super) async fn announce_wait(locker: &Locker, name: &str, print: fn(&str)) {

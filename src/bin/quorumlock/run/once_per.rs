@@ -32,7 +32,7 @@ impl Session<'_> {
     /// that run may fail.
     pub(super) async fn once_per(&mut self, period: Duration, wait: Wait) -> Result<End, Failure> {
         let called = clock::now();
-        let mut is_announced = false;
+        let mut was_ready = None;
         // The time since `called`, updated after each wait. If another run has succeeded in that time,
         // the next attempt skips the command, even if `period` has already passed.
         let mut waited = Duration::ZERO;
@@ -55,8 +55,8 @@ impl Session<'_> {
                 return end;
             }
 
-            if !is_announced {
-                is_announced = true;
+            let is_ready = self.locker.is_ready();
+            if was_ready.replace(is_ready) != Some(is_ready) {
                 announce_wait(&self.locker, &self.task.name, note_if_interactive).await;
             }
             tokio::select! {

@@ -8,7 +8,7 @@ use quorumlock::Schedule;
 use super::messages::{length_of, note_minutes};
 use crate::{
     args::Cron,
-    duration::has_capital_m,
+    duration::may_mean_months,
     exit::End,
     output::{
         failure::{Failure, note},
@@ -22,7 +22,7 @@ const FORMAT: &str = "%Y-%m-%dT%H:%M:%S%.f%:z %a";
 pub(super) fn schedule(cron: &Cron) -> Result<Schedule, Failure> {
     let schedule = Schedule::cron(cron.expression(), cron.zone())
         .map_err(|error| Failure::new(End::Usage, &error))?;
-    if is_interval(cron) && has_capital_m(cron.expression()) {
+    if is_interval(cron) && may_mean_months(cron.expression()) {
         note_minutes("@every");
     }
     let catch_up = length_of(cron.catch_up, "--catch-up");

@@ -31,6 +31,8 @@ const IDLE_AFTER: Duration = Duration::from_secs(4);
 const UNDO_TIMEOUT: Duration = Duration::from_secs(5);
 const YOUNG_SERVER: &str =
     "a server has just started without data, so the first lock takes about 11 s";
+/// Unlike flock's, `-w 0` differs from `-n`, which waits for a quarantine.
+const QUARANTINE_ADVICE: &str = "; raise or omit -w, or use -n, which skips only a held lock";
 
 /// Deadlines on the machine's clock.
 #[derive(Clone, Copy, Debug)]
@@ -164,7 +166,7 @@ impl Wait {
             }
             sleep(self.for_quarantine()).await;
         }
-        Failure::new(End::NoQuorum, &format!("{}; raise or omit -w", cause_of_overrun(locker)))
+        Failure::new(End::NoQuorum, &(cause_of_overrun(locker) + QUARANTINE_ADVICE))
     }
 
     fn for_connect(self, fleet: &Fleet) -> Duration {
@@ -280,11 +282,7 @@ pub(crate) fn is_denied(locker: &Locker) -> bool {
 
 /// Reports a missing quorum. The library's own message recommends methods that the command line does not have.
 pub(crate) fn no_quorum(locker: &Locker, name: &str, nodes: &str) -> Failure {
-    let advice = if is_quarantined(locker) {
-        "; raise or omit -w to wait until the quarantine ends"
-    } else {
-        ""
-    };
+    let advice = if is_quarantined(locker) { QUARANTINE_ADVICE } else { "" };
     Failure::new(
         End::NoQuorum,
         &format!("cannot acquire {name:?}: too few nodes can vote [{nodes}]{advice}"),

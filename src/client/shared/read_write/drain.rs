@@ -39,7 +39,9 @@ impl Locker {
         let left = wait.saturating_sub(self.clock.now().since(called));
         let drained = match failure {
             Some(error) if left.is_zero() => Err(error),
-            _ => self.wait_for_readers(slots, undrained, left).await,
+            _ => {
+                self.wait_for_readers(slots, undrained, left).await.map_err(AcquireError::timed_out)
+            }
         };
         drained.map_err(|error| error.held_because(|| self.readers(slots).to_owned()))
     }

@@ -10,7 +10,7 @@ const TTL: Duration = Duration::from_secs(30);
 
 /// The error codes of the causes. Redis before 7.0 exempts scripts from `min-replicas-to-write`.
 fn causes() -> &'static [&'static str] {
-    let is_old = Server::start().info("server")["redis_version"].starts_with("6.");
+    let is_old = !Server::start().is_at_least(7);
     if is_old { &["OOM", "MISCONF"] } else { &["OOM", "MISCONF", "NOREPLICAS"] }
 }
 
@@ -264,4 +264,25 @@ async fn acquisition_that_is_resent_to_a_full_server_leaves_no_key() {
     let result = attempt.await.unwrap();
     assert!(!result.is_err_and(|error| error.is_contended()));
     eventually("the release", LIMIT, || !is_set());
+}
+
+#[tokio::test]
+async fn held_lock_does_not_end_the_outage_of_a_full_server() {
+    let warnings = crate::support::logs::Logs::default();
+    let _logging = warnings.capture_warnings();
+    let server = Server::start();
+    let builder = || Locker::builder().urls(&server.url()).new_fleet().ttl(LIMIT).max_ttl(LIMIT);
+    let (holder, locker) = (builder().connect().await.unwrap(), builder().connect().await.unwrap());
+    let _held = holder.acquire("held").await.unwrap();
+    let locker = locker
+        .with_options(quorumlock::LockOptions::new().wait_timeout(Duration::from_millis(300)));
+
+    // Each call that gives up would log the outage again if the refusal had ended it.
+    server.ok(&["CONFIG", "SET", "maxmemory", "1"]);
+    for _ in 0..3 {
+        assert!(locker.acquire("free").await.unwrap_err().is_no_quorum());
+        assert!(locker.try_acquire("held").await.unwrap_err().is_contended());
+    }
+    let messages = warnings.messages();
+    assert_eq!(messages.concat().matches("too few nodes are voting").count(), 1, "{messages:?}");
 }

@@ -1,10 +1,13 @@
 //! Renders the totals of all deployments as a page of the manual.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorumlock::conformance::chaos::{Excuse, Rule, SECOND, Summary};
 
-use crate::{planting::Rates, results::Total};
+use crate::{
+    planting::Rates,
+    results::{Total, WITH_RELEASED},
+};
 
 /// The excuses for a second holder.
 const CAUSES: [(Excuse, &str); 5] = [
@@ -49,10 +52,10 @@ A search cannot prove that no bug remains, and this one covers no hosted service
 
 ## Deployments
 
-| Deployment | Commit | Schedules | Contended grants | Kills | Violations | Longest recovery |
+| Deployment | Version | Schedules | Contended grants | Kills | Violations | Longest recovery |
 |---|---|--:|--:|--:|--:|--:|
 {deployments}
-A grant is contended if another client requested the lock while it was held. Kills are the crashes of servers and clients, without those that are part of a failover or another fault. A recovery lasts from the end of the faults until every client has acquired a lock, and is measured only in schedules with default settings. A *released client* runs the previous release. Schedules whose clients were starved of CPU count only if they failed.
+A grant is contended if another client requested the lock while it was held. Kills are the crashes of servers and clients, without those that are part of a failover or another fault. A recovery lasts from the end of the faults until every client has acquired a lock, and is measured only in schedules with default settings. A row such as \"etcd with 0.1.8\" adds a client of that release. Schedules whose clients were starved of CPU count only if they failed.
 
 ## Findings
 
@@ -93,15 +96,20 @@ fn is_simulated(name: &str) -> bool {
     name.starts_with("simulated")
 }
 
-fn deployment(name: &str, Total { commits, summary, .. }: &Total) -> String {
-    let commits: Vec<_> = commits.iter().map(|commit| format!("`{commit}`")).collect();
-    let commits = if commits.is_empty() { "not recorded".to_owned() } else { commits.join(", ") };
+fn deployment(name: &str, Total { commits, versions, released, summary, .. }: &Total) -> String {
+    let list = |items: &BTreeSet<String>| Vec::from_iter(items.iter().cloned()).join(", ");
+    let name = name.replace(WITH_RELEASED, &format!(" with {}", list(released)));
+    let version = if commits.is_empty() {
+        "not recorded".to_owned()
+    } else {
+        format!("{} (`{}`)", list(versions), list(commits))
+    };
     let counts = [summary.schedules, summary.contended_grants, summary.kills, summary.violations];
     let recovery = match summary.longest_recovery.div_ceil(SECOND) {
         0 => "not measured".to_owned(),
         seconds => format!("{seconds} s"),
     };
-    format!("| {name} | {commits} | {} | {recovery} |\n", counts.map(grouped).join(" | "))
+    format!("| {name} | {version} | {} | {recovery} |\n", counts.map(grouped).join(" | "))
 }
 
 fn causes(all: &Summary) -> String {

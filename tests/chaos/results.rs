@@ -10,6 +10,7 @@ use std::{
     fs,
     io::ErrorKind,
     path::{Path, PathBuf},
+    process::Command,
 };
 
 use quorumlock::conformance::chaos::{Event, History, Summary};
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{page, planting::Rates};
 
+pub(crate) const WITH_RELEASED: &str = " with a released client";
 const DATA: &str = "docs/chaos-results.jsonl";
 const PAGE: &str = "docs/chaos-results.md";
 const FINDINGS: &str = "tests/chaos/findings.md";
@@ -26,6 +28,10 @@ const FAILURES: &str = "tests/chaos/failures";
 pub(crate) struct Total {
     /// The commits that ran the schedules, as far as their histories record them.
     pub(crate) commits: BTreeSet<String>,
+    /// The versions at those commits.
+    pub(crate) versions: BTreeSet<String>,
+    /// The versions of the released clients that took part.
+    pub(crate) released: BTreeSet<String>,
     pub(crate) summary: Summary,
     pub(crate) planted: Rates,
 }
@@ -40,7 +46,7 @@ impl Results {
     pub(crate) fn add_schedule(&mut self, history: &History, summary: &Summary, planted: &Rates) {
         let mut name = history.profile.name.clone();
         if history.entries.iter().any(|entry| entry.event == Event::Started { is_released: true }) {
-            name += " with a released client";
+            name += WITH_RELEASED;
         }
         let total = self.totals.entry(name).or_default();
         total.summary.add(summary);
@@ -54,7 +60,14 @@ impl Results {
 
     pub(crate) fn publish(self, failures: &[String]) -> Result<(), String> {
         let mut totals = published()?;
-        totals.extend(self.totals);
+        for (name, mut total) in self.totals {
+            for commit in &total.commits {
+                let (version, previous) = versions_at(commit)?;
+                total.versions.insert(version);
+                total.released.extend(name.ends_with(WITH_RELEASED).then_some(previous));
+            }
+            totals.insert(name, total);
+        }
         let lines = totals.iter().map(|row| serde_json::to_string(&row).unwrap() + "\n");
         write(DATA, &lines.collect::<String>())?;
 
@@ -78,6 +91,22 @@ impl Results {
 pub(crate) fn file_stem(history: &History) -> String {
     let name = history.profile.name.replace(|c: char| !c.is_alphanumeric(), "-");
     format!("{name}-{}", history.plan.seed)
+}
+
+/// Returns the version at `commit` and the release before it, from the last rows of its table of versions.
+fn versions_at(commit: &str) -> Result<(String, String), String> {
+    let file = format!("{}:docs/upgrading.md", commit.trim_end_matches("-dirty"));
+    let shown = Command::new("git").args(["show", &file]).current_dir(in_checkout("")).output();
+    let page = shown.map_err(|error| format!("cannot run git: {error}"))?.stdout;
+    let page = String::from_utf8_lossy(&page);
+
+    let rows = page.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
+    let versions: Vec<_> =
+        rows.filter(|cell| cell.starts_with(|c: char| c.is_ascii_digit())).collect();
+    match versions[..] {
+        [.., previous, current] => Ok((current.to_owned(), previous.to_owned())),
+        _ => Err(format!("cannot read the versions from {file}")),
+    }
 }
 
 fn published() -> Result<BTreeMap<String, Total>, String> {

@@ -2,10 +2,8 @@
 #
 #   docker compose up --detach --wait          start durable nodes on 127.0.0.1:7001 to 7005
 #   docker compose --profile volatile up -d    also start volatile nodes on ports 7101 to 7103
-#   docker compose --profile fencing up -d     also start PostgreSQL on port 5433
 #
 # `docker-compose` 1.28 or later also works, but does not support `--wait`.
-version: "3.8"
 
 x-node: &node
   image: ${QUORUMLOCK_IMAGE:-redis:8}
@@ -63,20 +61,6 @@ services:
     <<: *volatile
     ports: ["127.0.0.1:7103:6379"]
     volumes: ["./volatile.conf:/etc/quorumlock/volatile.conf:ro"]
-
-  # The database for the `fenced_postgres` example.
-  postgres:
-    image: ${QUORUMLOCK_POSTGRES_IMAGE:-postgres:17}
-    profiles: ["fencing"]
-    environment:
-      POSTGRES_PASSWORD: quorumlock
-      POSTGRES_DB: quorumlock
-    ports: ["127.0.0.1:5433:5432"]
-    healthcheck:
-      test: ["CMD", "pg_isready", "--username", "postgres"]
-      interval: 1s
-      timeout: 2s
-      retries: 30
 
 volumes:
   n1:

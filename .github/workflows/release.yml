@@ -38,7 +38,7 @@ jobs:
       - if: runner.os == 'macOS'
         run: brew install protobuf
       - run: rustup toolchain install stable --profile minimal --target "$TARGET"
-      - run: cargo +stable build --release --locked --target "$TARGET" --features cli,rustls,etcd,postgres --bin quorumlock
+      - run: cargo +stable build --release --locked --target "$TARGET" --features cli,rustls,etcd,postgres,mysql,sqlite --bin quorumlock
       - name: Package
         run: |
           name=quorumlock-$TARGET

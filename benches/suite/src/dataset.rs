@@ -59,6 +59,9 @@ impl fmt::Display for Spread {
         if self.high > NOISY * self.low {
             return write!(f, "{low}–{high}");
         }
+        if low == high {
+            return f.write_str(&median);
+        }
         write!(f, "{median}\u{a0}({low}–{high})")
     }
 }

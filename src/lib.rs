@@ -1,27 +1,37 @@
 //! Distributed locks for tokio on Redis, Valkey, etcd, PostgreSQL and other [stores](store), with
 //! automatic renewal and fencing tokens. Leader election, semaphores and run-once jobs are built on the same locks.
 //!
-//! ```no_run
-//! use quorumlock::Locker;
+//! ```rust,no_run
+//! use std::error::Error;
 //!
-//! #[tokio::main(flavor = "current_thread")]
-//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     let locker = Locker::open("redis://127.0.0.1").await?;
-//!
-//!     locker
-//!         .run("orders:42", async |_guard| {
-//!             // Process the order. The lock is renewed in the background.
-//!             Ok::<_, Box<dyn std::error::Error>>(())
-//!         })
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
+//!     let locker = quorumlock::Locker::builder()
+//!         .urls("redis://127.0.0.1") // For Redlock, list three or five URLs, separated by commas.
+//!         // An empty server may have just lost locks that are still held, so wait
+//!         // 10 s before its first lock. Keep this call in production.
+//!         .existing_fleet()
+//!         .connect()
 //!         .await?;
+//!
+//!     // Waits up to 30 s for the lock, renews it while the closure runs, and releases it.
+//!     // If the lock is lost, the closure is cancelled at its next `.await`, and `run` fails.
+//!     let result = locker
+//!         .run("orders:42", async |guard| {
+//!             println!("processing order 42 with fencing token {}", guard.token());
+//!             Ok::<_, Box<dyn Error + Send + Sync>>(())
+//!         })
+//!         .await;
+//!
 //!     locker.shutdown().await;
-//!     Ok(())
+//!     result
 //! }
 //! ```
 //!
-//! [`Locker::run`] waits for the lock until a timeout. If the holder crashes, the lock expires after
-//! its time to live (TTL). Change the [defaults](LockerBuilder) with [`Locker::builder`], or per call
-//! with [`Locker::with_options`].
+//! If the holder crashes, the lock expires after its time to live (TTL). The [builder](LockerBuilder)
+//! changes the defaults, and [`Locker::with_options`] changes them per call. Without
+//! [`existing_fleet`](LockerBuilder::existing_fleet), as with the shorthand [`Locker::open`], a server that
+//! restarts empty can pass for a new one and grant a held lock.
 //!
 //! - [`Locker`] lists the [methods for each task](Locker#methods-by-task).
 //! - The [guide] shows how to use them in a service.
@@ -29,7 +39,7 @@
 //!
 //! # Choosing a backend
 //!
-//! [`Locker::open`] selects the backend from the [URLs](LockerBuilder::urls): one Redis or Valkey
+//! The [URLs](LockerBuilder::urls) select the backend: one Redis or Valkey
 //! server, Redlock across several, Sentinel, Redis Cluster, etcd, PostgreSQL, MySQL, SQLite or
 //! `memory://`. [`LockerBuilder::store`] accepts any other store with compare-and-swap. Create one
 //! [`Locker`] and clone it wherever you need locks.

@@ -53,12 +53,15 @@ pub(crate) fn valid_for(ttl: Duration, drift: ClockDrift) -> Duration {
 }
 
 /// Returns what is left of [`valid_for`] after `elapsed`, or `None` unless that is positive.
+///
+/// This only checks options. A guard's validity ends at [`valid_until`], which `LeaseState::next_vote`
+/// computes for each vote on Redis, and `LeaseTimer` on the other backends.
 pub(crate) fn validity(ttl: Duration, elapsed: Duration, drift: ClockDrift) -> Option<Duration> {
     let left = valid_for(ttl, drift).checked_sub(elapsed)?;
     (!left.is_zero()).then_some(left)
 }
 
-/// Returns the end of the validity of a lock requested at `started`.
+/// Returns the end of the validity of a lock requested at `started`. `remaining()` is the time until then.
 pub(crate) fn valid_until(started: Moment, ttl: Duration, drift: ClockDrift) -> Moment {
     started.plus(valid_for(ttl, drift))
 }

@@ -59,6 +59,20 @@ fn guide_names_only_existing_code() {
     assert_eq!(unknown, ["FuturesUnordered"]);
 }
 
+#[test]
+fn design_names_the_function_and_file_of_each_step() {
+    let design = read("docs/design.md");
+    let section = design.split("### Acquisition").nth(1).unwrap().split("###").next().unwrap();
+    let steps: Vec<Vec<_>> = (section.lines().filter(|line| line.ends_with(".rs` |")))
+        .map(|row| code_spans(row).collect())
+        .collect();
+    assert!(steps.len() >= 5, "failed to parse the steps");
+    for spans in steps {
+        let file = Path::new(REDIS).join(spans.last().unwrap());
+        assert!(defines(&read(file), spans.first().unwrap()), "{spans:?}");
+    }
+}
+
 fn is_named(site: &Site<'_>, folders: &str) -> bool {
     let path = &site.source.path;
     code_spans(folders)

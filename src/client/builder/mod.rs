@@ -58,11 +58,22 @@ const DEFAULT_MAX_IN_FLIGHT: usize = 1024;
 /// | Lifetime of a lock | [`ttl`](Self::ttl), [`max_ttl`](Self::max_ttl), [`renew_every`](Self::renew_every), [`max_hold`](Self::max_hold), [`release_in_background`](Self::release_in_background), [`clock_drift`](Self::clock_drift) |
 /// | Timeouts and load | [`wait_timeout`](Self::wait_timeout), [`node_timeout`](Self::node_timeout), [`connect_timeout`](Self::connect_timeout), [`max_in_flight`](Self::max_in_flight) |
 /// | Stored keys | [`key_prefix`](Self::key_prefix), [`raw_lock_keys`](Self::raw_lock_keys), [`identity`](Self::identity), [`fence_idle_ttl`](Self::fence_idle_ttl) |
-/// | Data loss | [`new_fleet`](Self::new_fleet), [`existing_fleet`](Self::existing_fleet), [`trust_durability`](Self::trust_durability), [`allow_eviction`](Self::allow_eviction) |
-/// | Connections | [`credentials`](Self::credentials), `tls`, `listen_url`, `settings_of`, [`serverless`](Self::serverless), [`inspect_only`](Self::inspect_only) |
+/// | Data loss | [`existing_fleet`](Self::existing_fleet) |
+/// | Connections | [`credentials`](Self::credentials), `tls`, `listen_url`, `settings_of`, [`inspect_only`](Self::inspect_only) |
 /// | Threads | [`dedicated_thread`](Self::dedicated_thread), [`runtime`](Self::runtime) |
 ///
 /// The `Debug` output omits the URLs, because they may contain passwords.
+///
+/// # Options that waive a guarantee
+///
+/// Each of these options can allow two holders.
+///
+/// | Option | Risk |
+/// |---|---|
+/// | [`new_fleet`](Self::new_fleet) | Servers that have lost their data grant held locks at once. Use it only in tests. |
+/// | [`trust_durability`](Self::trust_durability) | A restart or failover that loses a write goes undetected. |
+/// | [`allow_eviction`](Self::allow_eviction) | The eviction of an unprotected lock goes undetected. |
+/// | [`serverless`](Self::serverless) | A failover that loses a write goes undetected, and can repeat a token. |
 ///
 #[doc = include_str!("backends.md")]
 ///

@@ -138,8 +138,9 @@ impl Shutdown {
         if !names.is_empty() {
             warn(
                 &names,
-                "the shutdown cannot stop blocking work, so its locks are left to expire; end the \
-                 process with std::process::exit, or that work can overlap with the next holder",
+                "the shutdown cannot stop blocking work or a task that has a clone of a partition's \
+                 guard, so their locks are left to expire; drop the clones first, or end the process \
+                 with std::process::exit, because such work can overlap with the next holder",
             );
         }
     }

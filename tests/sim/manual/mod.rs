@@ -2,5 +2,7 @@
 
 mod assumptions;
 mod blocking_leader;
+mod cache;
 mod deployment;
 mod matrix;
+mod readme;

@@ -1,0 +1,18 @@
+async fn report(locker: &Locker) -> Result<String, RunError> {
+    if let Some(report) = read_cache().await {
+        return Ok(report);
+    }
+    let locker = locker.with_options(LockOptions::new().wait_timeout(Duration::from_secs(5)));
+    match locker.run("report", async |_guard| Ok(fill_cache().await)).await {
+        Err(RunError::Acquire(error)) if error.is_no_quorum() => Ok(fill_cache().await),
+        result => result,
+    }
+}
+
+async fn fill_cache() -> String {
+    // An earlier holder may have filled it while this caller waited.
+    match read_cache().await {
+        Some(report) => report,
+        None => build_and_cache().await,
+    }
+}

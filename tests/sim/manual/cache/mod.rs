@@ -1,0 +1,72 @@
+//! The Guide's cache, which one caller fills, and which works without the lock during an outage.
+
+use std::{
+    cell::{Cell, RefCell},
+    time::Duration,
+};
+
+use quorumlock::{LockOptions, Locker, RunError, sim::SimCluster};
+use tokio::{task::JoinSet, time::sleep};
+
+use crate::{fixture::connect, support::timing::SECOND};
+
+thread_local! {
+    static CACHE: RefCell<Option<String>> = RefCell::default();
+    static BUILDS: Cell<u32> = Cell::default();
+}
+
+#[expect(clippy::unused_async, reason = "the Guide awaits it")]
+async fn read_cache() -> Option<String> {
+    CACHE.with_borrow(Clone::clone)
+}
+
+async fn build_and_cache() -> String {
+    BUILDS.set(BUILDS.get() + 1);
+    sleep(SECOND).await;
+    CACHE.set(Some("report".to_owned()));
+    "report".to_owned()
+}
+
+include!("guide.rs");
+
+/// Makes more calls on each replica than it queues on the servers, and expects the report from all.
+async fn assert_all_succeed(replicas: &[Locker]) {
+    let mut calls = JoinSet::new();
+    for locker in replicas.iter().cycle().take(120 * replicas.len()).cloned() {
+        calls.spawn(async move { report(&locker).await });
+    }
+    for result in calls.join_all().await {
+        assert_eq!(result.unwrap(), "report");
+    }
+}
+
+#[test]
+fn guide_contains_the_tested_cache() {
+    assert!(include_str!("../../../../docs/guide.md").contains(include_str!("guide.rs")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_caller_fills_the_cache_for_all() {
+    let cluster = SimCluster::new(1);
+    assert_all_succeed(&[connect(&cluster).await, connect(&cluster).await]).await;
+    assert_eq!(BUILDS.get(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_go_on_without_the_lock_during_an_outage() {
+    for fail in [SimCluster::crash, SimCluster::freeze] {
+        let cluster = SimCluster::new(1);
+        let locker = connect(&cluster).await;
+        CACHE.set(None);
+        fail(&cluster, 0);
+        assert_all_succeed(&[locker]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn held_lock_is_no_reason_to_go_on_without_it() {
+    let cluster = SimCluster::new(1);
+    let _held = connect(&cluster).await.acquire("report").await.unwrap();
+    assert!(report(&connect(&cluster).await).await.unwrap_err().is_contended());
+    assert_eq!(BUILDS.get(), 0);
+}

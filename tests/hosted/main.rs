@@ -28,6 +28,7 @@ mod lookups;
 mod replacement;
 #[cfg(feature = "cli")]
 mod cli;
+#[cfg(feature = "conformance")]
 mod credentials;
 mod eviction;
 mod failover;

@@ -13,6 +13,7 @@
 
 mod model;
 mod directory;
+#[cfg(feature = "conformance")]
 mod broken;
 mod protocol;
 mod tickets;
@@ -29,11 +30,11 @@ mod ordinary;
 mod memory;
 mod polling;
 mod job_writes;
-#[cfg(any(feature = "mysql", feature = "sqlite"))]
+#[cfg(all(feature = "conformance", any(feature = "mysql", feature = "sqlite")))]
 mod sql;
-#[cfg(feature = "sqlite")]
+#[cfg(all(feature = "conformance", feature = "sqlite"))]
 mod sqlite;
-#[cfg(feature = "mysql")]
+#[cfg(all(feature = "conformance", feature = "mysql"))]
 mod mysql;
 #[cfg(all(feature = "cli", feature = "mysql", feature = "sqlite"))]
 mod cli;

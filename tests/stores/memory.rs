@@ -12,7 +12,7 @@ use std::{
 
 use futures::{FutureExt, future::join_all};
 use quorumlock::{
-    ConnectError, LockOptions, Locker, RunError, Schedule, conformance,
+    ConnectError, LockOptions, Locker, RunError, Schedule,
     store::{MemoryStore, Store},
 };
 use tokio::{
@@ -27,17 +27,20 @@ async fn client(store: &MemoryStore) -> Locker {
     Locker::builder().store(store.clone()).connect().await.unwrap()
 }
 
+#[cfg(feature = "conformance")]
 #[tokio::test(start_paused = true)]
 async fn passes_the_public_suite() {
     let store = MemoryStore::new();
-    conformance::run(move || store.clone()).await.unwrap();
+    quorumlock::conformance::run(move || store.clone()).await.unwrap();
 }
 
+#[cfg(feature = "conformance")]
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn passes_the_fault_search() {
     let store = MemoryStore::new();
-    conformance::Suite::new(move || store.clone()).chaos_seed(0).chaos(MINUTE).await.unwrap();
+    let suite = quorumlock::conformance::Suite::new(move || store.clone());
+    suite.chaos_seed(0).chaos(MINUTE).await.unwrap();
 }
 
 #[test]

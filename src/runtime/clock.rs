@@ -288,7 +288,6 @@ mod tests {
         }
     }
 
-    #[expect(clippy::disallowed_methods, reason = "compares tokio's clock with real time")]
     fn tokio_lag() -> Duration {
         tokio::time::Instant::now().into_std().elapsed()
     }

@@ -312,14 +312,18 @@ async fn refused_client_of_a_longer_list_does_not_block_the_reset() {
     assert_eq!(run_job(std::slice::from_ref(&old)).await, Once::Ran(()));
 
     // The client marks two of the added servers before the old one replies.
-    [0, 3, 4].into_iter().for_each(|node| new[node].freeze());
+    for node in [0, 3, 4] {
+        new[node].freeze();
+    }
     let refused = builder(&new.urls()).existing_fleet().ttl(30 * TTL).connect_lazy().unwrap();
     eventually("markers", LIMIT, || new[1].get(MARKER).and(new[2].get(MARKER)).is_some());
     new[0].thaw();
     let is_refused = |node: usize| matches!(refused.nodes()[node].state, NodeState::Refused { .. });
     eventually("the refusal", LIMIT, || (0..3).all(is_refused));
     refused.shutdown().await;
-    [3, 4].into_iter().for_each(|node| new[node].thaw());
+    for node in [3, 4] {
+        new[node].thaw();
+    }
 
     builder(&new.urls()).prepare_reset(builder(&[old])).await.map(drop).unwrap();
 }

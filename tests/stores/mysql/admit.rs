@@ -112,7 +112,7 @@ async fn ttl_above_the_recorded_one_does_not_lengthen_the_quarantine() {
     start_quarantine(&server, SECS(300)).await;
     let plan = builder(&server).ttl(HOUR).prepare_admit().await.unwrap();
     backdate_quarantine(&server, SECS(295));
-    tokio::time::timeout(LIMIT, plan.apply()).await.unwrap().unwrap();
+    timeout(LIMIT, plan.apply()).await.unwrap().unwrap();
     assert_eq!(recorded_ttl(&server), SECS(300));
     assert_eq!(probe(&server, SECS(10)).await, Duration::ZERO);
 }

@@ -154,7 +154,9 @@ async fn take_turns(account: &impl Account, order: &mut Vec<usize>) {
         };
         turnstiles[next].set(State::Passed);
     }
-    turnstiles.iter().for_each(|turnstile| turnstile.set(State::Open));
+    for turnstile in turnstiles {
+        turnstile.set(State::Open);
+    }
 }
 
 /// Waits until the holder has finished, awaits its turn, or may be blocked on the server.

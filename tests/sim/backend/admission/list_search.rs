@@ -55,7 +55,7 @@ impl Replica {
         let (grant, granted) = oneshot::channel();
         let own = process.clone();
         tokio::spawn(async move {
-            if let Ok(guard) = own.run(locker.acquire("r")).await {
+            if let Some(Ok(guard)) = own.run(locker.acquire("r")).await {
                 grant.send(guard).ok();
             }
         });

@@ -32,7 +32,8 @@ include!("guide.rs");
 /// Makes more calls on each replica than it queues on the servers, and expects the report from all.
 async fn assert_all_succeed(replicas: &[Locker]) {
     let mut calls = JoinSet::new();
-    for locker in replicas.iter().cycle().take(120 * replicas.len()).cloned() {
+    for locker in replicas.iter().cycle().take(120 * replicas.len()) {
+        let locker = locker.clone();
         calls.spawn(async move { report(&locker).await });
     }
     for result in calls.join_all().await {

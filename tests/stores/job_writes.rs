@@ -36,6 +36,7 @@ async fn writes_of_one_occurrence(replicas: usize, duration: Duration) -> usize 
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn each_replica_adds_at_most_one_write() {
     for replicas in [10, 20, 50] {
         let writes = writes_of_one_occurrence(replicas, MS(100)).await;

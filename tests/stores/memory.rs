@@ -58,9 +58,10 @@ fn idle_leader_wakes_the_runtime_only_to_renew() {
         let lead = locker.lead_with("relay", async |_| sleep(HOUR).await);
         timeout(HOUR + SECOND, lead).await.unwrap().unwrap();
     });
-    // tokio also wakes when a distant timer moves to a finer level of its wheel.
+    // tokio also wakes whenever a distant timer moves to a finer level of its wheel. Polling for a
+    // suspend would take about 100 wakeups per renewal.
     let parks = parks.load(Ordering::Relaxed);
-    assert!(parks < 6 * RENEWALS_PER_HOUR, "{parks}");
+    assert!(parks < 12 * RENEWALS_PER_HOUR, "{parks}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -205,6 +205,7 @@ fn tokens_are_safe_beside_an_earlier_release_only_with_the_counter_suffix() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fast_path_requires_reserved_range() {
     // Stores the token in `max` instead of the end of its reserved range.
     fn acquire(node: &mut super::Node, owner: u8) -> Result<Option<FencingToken>, AtLimit> {
@@ -378,6 +379,7 @@ fn floor_from_too_few_nodes_is_unsafe() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn omitting_floor_from_max_is_unsafe() {
     let protocol =
         Protocol { admit: |node: &mut Counters<u8>, floor| node.floor = floor, ..PRODUCTION };

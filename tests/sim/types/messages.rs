@@ -48,8 +48,9 @@ async fn only_a_wait_that_has_timed_out_names_its_option() {
     assert!(!names_option(&locker.try_acquire("a").await.unwrap_err()));
     drop(guards);
 
-    cluster.crash(0);
-    cluster.restart(0);
+    let empty = SimCluster::new(1);
+    let quarantined = Locker::builder().sim(&empty).existing_fleet();
+    let locker = quarantined.wait_timeout(SECOND).connect().await.unwrap();
     assert!(names_option(&locker.acquire("a").await.unwrap_err()));
     assert!(names_option(&locker.try_run("a", succeed).await.unwrap_err()));
     assert!(!names_option(&locker.try_acquire("a").await.unwrap_err()));

@@ -131,7 +131,7 @@ impl LeaseState {
         Some(Request { operation, stamp, vote: None })
     }
 
-    /// Returns the sequence number and stamp of a new request for a vote.
+    /// Starts a request for a vote, whose validity counts from now. Returns its sequence number and stamp.
     fn next_vote(
         &mut self,
         node: usize,

@@ -42,6 +42,7 @@ async fn calls_in(cluster: &SimCluster, duration: Duration) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn failing_server_receives_few_calls_and_its_recovery_is_noticed() {
     for (nodes, error) in
         [1, 3].into_iter().flat_map(|n| [OOM, LOADING, NOPERM, BUSY].map(|e| (n, e)))

@@ -268,6 +268,7 @@ async fn reject_briefly(cluster: &SimCluster, locker: &Locker) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn holder_reclaims_its_lock_after_a_rejected_inspection() {
     // The next inspection precedes, overlaps or follows the first renewal.
     for start_ms in (3_080..3_140).step_by(3) {

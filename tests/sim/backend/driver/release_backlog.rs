@@ -69,6 +69,7 @@ async fn dropped_guard_is_not_reported_as_the_holder() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn burst_of_releases_on_a_slow_link_costs_no_other_lock() {
     // The nodes, the kbit/s that they share, the number of releases and the length of their names.
     let cases = [

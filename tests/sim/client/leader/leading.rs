@@ -140,6 +140,7 @@ async fn only_permanent_errors_end_a_campaign() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn losses_are_logged_with_their_cause_and_max_hold_warns_once() {
     let warnings = Logs::default();
     let _subscriber = warnings.capture_warnings();

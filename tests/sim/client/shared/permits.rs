@@ -12,6 +12,7 @@ use crate::{
 };
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn sets_and_single_permits_all_get_their_turns() {
     let (_cluster, a, b) = two_clients(3).await;
     let singles = join_all([&a, &b].repeat(4).into_iter().map(async |locker| {

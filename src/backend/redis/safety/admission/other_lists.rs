@@ -13,24 +13,14 @@
 
 use std::time::Duration;
 
-use super::{Fleet, FleetView, InspectedNode, Observation, Refusal, refusal::foreign};
+use super::{
+    Fleet, FleetView, InspectedNode, Observation, Refusal, refusal::foreign, view::OtherList,
+};
 use crate::{
     backend::redis::protocol::{Marker, marker::reset_record::Membership},
     runtime::Moment,
     types::{DEFAULT_TTL, NodeName, quorum},
 };
-
-/// The evidence of another list that prevents a first admission.
-#[derive(Clone, Debug)]
-pub(crate) struct OtherList {
-    node: NodeName,
-    /// Why that node was refused.
-    refusal: Refusal,
-    /// Since when no node has shown another list's marker.
-    gone_since: Option<Moment>,
-    /// How long the evidence holds after that.
-    outlasts: Duration,
-}
 
 impl Fleet {
     /// Whether nothing shows that this fleet has ever had an admitted node. Only an admission sets a floor.
@@ -53,9 +43,8 @@ impl Fleet {
             if let (Some(marker), None) = (&observed.marker, self.marker_of(observed)) {
                 let earlier = evidence.map_or(Duration::ZERO, |evidence| evidence.outlasts);
                 let outlasts = self.refusal_outlasts(node, marker).max(earlier);
-                let refusal = foreign(marker);
-                evidence =
-                    Some(OtherList { node: node.clone(), refusal, gone_since: None, outlasts });
+                let (node, marker) = (node.clone(), marker.clone());
+                evidence = Some(OtherList { node, marker, gone_since: None, outlasts });
             }
         }
 
@@ -80,11 +69,11 @@ impl Fleet {
     }
 
     pub(super) fn check_other_lists(view: &FleetView) -> Result<(), Refusal> {
-        let Some(OtherList { node, refusal, gone_since, .. }) = &view.other_list else {
+        let Some(OtherList { node, marker, gone_since, .. }) = &view.other_list else {
             return Ok(());
         };
         Err(match gone_since {
-            None => Refusal::ListedWith(node.clone(), Box::new(refusal.clone())),
+            None => Refusal::ListedWith(node.clone(), Box::new(foreign(marker))),
             Some(_) => Refusal::HadOtherList(node.clone()),
         })
     }

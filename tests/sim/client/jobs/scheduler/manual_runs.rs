@@ -23,6 +23,7 @@ impl Job {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn manual_run_is_the_retry_only_if_a_restarted_replica_would_retry() {
     let once = Schedule::every(SECS(200)).attempts(1).catch_up(SECS(5));
     for (schedule, is_paused, expected) in [

@@ -228,7 +228,6 @@ async fn tokens_fence_memory_postgres_and_redis() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow"]
 async fn swap_that_arrives_after_its_undo_keeps_the_ticket() {
     // The smallest limit that tickets support.
     let etcds = Etcds::with_args(3, &["--unsafe-no-fsync", "--max-txn-ops", "4"]);

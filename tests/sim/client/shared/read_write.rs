@@ -41,7 +41,6 @@ async fn neither_readers_nor_writers_starve() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow"]
 async fn there_are_64_slots_and_a_writer_waits_for_each() {
     let (_cluster, a, b) = two_clients(3).await;
     let readers = join_all((0..64).map(async |_| a.read("r").await.unwrap())).await;

@@ -130,6 +130,17 @@ async fn dropped_tables_are_recreated_with_a_quarantine() {
 }
 
 #[tokio::test]
+async fn probe_that_finds_the_entries_dropped_starts_a_quarantine() {
+    let server = MySql::start();
+    let store = store(&server);
+    store.probe(&Probe::default()).await.unwrap();
+
+    server.sql("DROP TABLE quorumlock_entries");
+    let error = store.probe(&Probe::default()).await.unwrap_err();
+    assert!(matches!(error, StoreError::Quarantined(_)), "{error}");
+}
+
+#[tokio::test]
 #[ignore = "slow"]
 async fn backup_lock_is_explained_and_piles_up_no_connections() {
     let server = MySql::start();

@@ -81,7 +81,7 @@ async fn running_replica_is_refused_unless_allowed() {
     replica.sql("STOP REPLICA; START REPLICA SQL_THREAD");
     assert_unfit(&format!("{}?allow-replica=false", replica.url())).await;
     let url = unprivileged(&replica);
-    if is_mariadb() {
+    if crate::support::summary::is_available("MariaDB", is_mariadb()) {
         assert_unfit(&url).await;
     }
 

@@ -59,9 +59,13 @@ pub(super) fn missing() -> StoreError {
     )
 }
 
-/// Returns the result of [`sql::CREATED`].
+/// Returns the result of [`sql::CREATED`], or 0 if the entries were dropped.
 pub(super) async fn created(connection: &mut MySqlConnection) -> sqlx::Result<i64> {
-    text::fetch_one(connection, sql::CREATED).await.map(|(created,)| created)
+    match text::fetch_one(connection, sql::CREATED).await {
+        // The probe must go on to record the loss, or the table could return without a quarantine.
+        Err(error) if number(&error) == Some(NO_SUCH_TABLE) => Ok(0),
+        row => row.map(|(created,)| created),
+    }
 }
 
 /// Checks the privileges. Returns when the tables were [`created`], or `None` if one is missing.

@@ -37,7 +37,7 @@ impl JobRunner {
             }
             self.log(&format!("started step {step}"));
             // The work goes here. A process that pauses during a step resumes without checking the
-            // lock, so its writes must be fenced or idempotent.
+            // lock, so it must be fenced or idempotent.
             sleep(STEP).await;
         }
 

@@ -32,7 +32,7 @@ async fn replica(locker: Locker, stop: CancellationToken) -> Result<(), LeadErro
 /// Runs until the partition moves or the replica drains, and always finishes its current batch.
 async fn consume(term: Arc<PartitionGuard>, _partition: usize) -> io::Result<()> {
     while !term.is_stop_requested() {
-        // A real consumer would process one batch, and send `term.token()` with its checkpoint.
+        // A real consumer would present `term.token()` to read its checkpoint, and again to store it.
         sleep(Duration::from_secs(3)).await;
     }
     Ok(())

@@ -26,7 +26,7 @@
 //! transaction ends, so a concurrent writer blocks in its own check and then sees the committed
 //! fence.
 //!
-//! With sqlx, use `fenced::sqlx`. With any other driver, execute [`CHECK`] directly.
+//! With sqlx, use `fenced::sqlx`. With any other driver, execute [`ENFORCE`](super::sql::ENFORCE) directly.
 //! [Checking a token](crate::guarantees#checking-a-token) shows how to store the fence in your own table instead.
 
 pub use tokio_postgres;
@@ -49,7 +49,8 @@ use crate::types::FencingToken;
 ///
 /// The call blocks while another open transaction has checked the same resource. Set PostgreSQL's
 /// `idle_in_transaction_session_timeout` before it, as the [guide](crate::guide#fencing-writes) does, so
-/// that a paused holder cannot block the next one indefinitely.
+/// that a paused holder cannot block the next one indefinitely. A session is not idle while the server
+/// sends it a result, so also set `tcp_user_timeout` if you read more than the socket's buffers hold.
 ///
 /// All isolation levels are supported. At `REPEATABLE READ` and `SERIALIZABLE`, the check fails
 /// with a [retryable](CheckError::is_retryable) error, regardless of the token, if another

@@ -364,7 +364,7 @@ fn stall_warning(version: Option<&str>) -> String {
     };
 
     let risk = "in every etcd version, a leader that is paused for most of a TTL can revoke held locks \
-                when it continues: protect writes with fencing tokens";
+                when it continues: protect your data with fencing tokens";
     match version.filter(|version| is_old(version)) {
         Some(old) => {
             format!("{risk}; in {old}, a stalled disk is enough: upgrade to 3.5.13 or later")

@@ -185,7 +185,7 @@ impl LockGuard {
     ///
     /// Use it to stop spawned tasks that cannot borrow the guard. The token is cancelled before the
     /// release is sent, but **the release does not wait for those tasks**. Await them first, or
-    /// fence their writes. Cancelling the token yourself does not affect the lock.
+    /// fence their reads and writes. Cancelling the token yourself does not affect the lock.
     ///
     /// # Examples
     ///

@@ -21,7 +21,9 @@
 //! ```
 //!
 //! The methods of [`Fence`] take a [fred] client for the server that stores the data, which need not
-//! be one of the lock's nodes. That server must run Valkey, or Redis 6.2 or later.
+//! be one of the lock's nodes. That server must run Valkey, or Redis 6.2 or later. Give the client
+//! a reconnect policy and a command timeout, as the [guide](crate::guide#fencing-writes) does. Its user needs
+//! the ACL permissions `+evalsha +eval +type +get +set +hget +hset`, on the data's keys and on [`Fence::key`].
 //!
 #![doc = include_str!("other_clients.md")]
 //!

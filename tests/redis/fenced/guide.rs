@@ -1,15 +1,19 @@
-use std::error::Error;
+use std::{error::Error, time::Duration};
 
 use quorumlock::{
     FencedGuard, Locker,
     fenced::redis::Fence,
-    fred::prelude::{Builder, Client, ClientLike, Config},
+    fred::prelude::{Builder, Client, ClientLike, Config, ReconnectPolicy},
 };
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
 async fn connect(url: &str) -> Result<Client, BoxError> {
-    let redis = Builder::from_config(Config::from_url(url)?).build()?;
+    // By default, a command waits forever for a lost connection, and keeps the lock.
+    let redis = Builder::from_config(Config::from_url(url)?)
+        .set_policy(ReconnectPolicy::new_constant(0, 1000))
+        .with_performance_config(|config| config.default_command_timeout = Duration::from_secs(5))
+        .build()?;
     redis.init().await?;
     Ok(redis)
 }

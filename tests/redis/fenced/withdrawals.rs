@@ -5,6 +5,7 @@ use quorumlock::fred::{cmd, types::Value};
 use crate::support::{
     Server,
     interleave::{self, Account, INITIAL_BALANCE, Protocol, Turnstile},
+    timing::LIMIT,
 };
 
 include!("guide.rs");
@@ -90,4 +91,16 @@ async fn guide_pays_until_the_balance_is_too_low() {
     assert!(pay(&locker, &redis).await.unwrap());
     assert!(!pay(&locker, &redis).await.unwrap());
     assert_eq!(server.get("account:7").as_deref(), Some("5"));
+}
+
+#[tokio::test]
+async fn guide_pays_after_its_connection_was_closed() {
+    let server = Server::start();
+    server.set_raw("account:7", "15", None);
+    let locker = Locker::open("memory://").await.unwrap();
+    let redis = connect(&server.url()).await.unwrap();
+    server.command(&["CLIENT", "KILL", "TYPE", "normal"]);
+
+    let paid = tokio::time::timeout(LIMIT, pay(&locker, &redis)).await;
+    assert!(paid.unwrap().unwrap());
 }

@@ -8,15 +8,19 @@ use std::{
 use quorumlock::{LockOptions, Locker, RunError, sim::SimCluster};
 use tokio::{task::JoinSet, time::sleep};
 
-use crate::{fixture::connect, support::timing::SECOND};
+use crate::{
+    fixture::connect,
+    support::timing::{MS, SECOND},
+};
 
 thread_local! {
     static CACHE: RefCell<Option<String>> = RefCell::default();
     static BUILDS: Cell<u32> = Cell::default();
 }
 
-#[expect(clippy::unused_async, reason = "the Guide awaits it")]
+/// Takes so long that the callers cannot all hold the lock within their timeout.
 async fn read_cache() -> Option<String> {
+    sleep(MS(50)).await;
     CACHE.with_borrow(Clone::clone)
 }
 

@@ -1,7 +1,8 @@
 //! Detects periods in which a client's renewal scheduler did not run.
 //!
-//! While locks are held, the scheduler runs at least every 100 ms, unless it announces a rest. A
-//! longer gap means that its thread was blocked, or that the process was paused.
+//! While locks are held, the scheduler runs at least every 100 ms. A longer gap means that its
+//! thread was blocked, or that the process was paused. On `memory://`, the scheduler rests until a
+//! renewal is due, and a gap includes that rest.
 
 use std::time::Duration;
 
@@ -35,13 +36,6 @@ impl Heartbeat {
 
     pub(crate) fn beat(&self) {
         self.beats.lock().record(self.clock.now());
-    }
-
-    /// Announces that the next beat comes `duration` later than usual.
-    pub(crate) fn rest(&self, duration: Duration) {
-        if !duration.is_zero() {
-            self.beats.lock().latest = self.clock.now().plus(duration);
-        }
     }
 
     /// The length of a stall within the last `ttl`, as far as it affected a lock that was `granted` then.

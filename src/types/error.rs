@@ -43,7 +43,12 @@ impl FailedAttempt {
 
     /// What the caller can do about the holder, as a suffix for the error message.
     fn contention_advice(&self) -> &'static str {
-        if self.nodes.context.has_timed_out { "; to wait longer, raise wait_timeout" } else { "" }
+        let context = &self.nodes.context;
+        if context.has_timed_out && !context.is_nested {
+            "; to wait longer, raise wait_timeout"
+        } else {
+            ""
+        }
     }
 
     /// What the caller can do about the missing quorum, as a suffix for the error message.

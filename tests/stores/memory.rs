@@ -18,10 +18,13 @@ use quorumlock::{
 use tokio::{
     runtime::{Builder, Handle},
     task::yield_now,
-    time::{Instant, sleep, timeout},
+    time::{Instant, advance, sleep, timeout},
 };
 
-use crate::support::timing::{HOUR, MINUTE, SECOND};
+use crate::{
+    logs::Logs,
+    support::timing::{HOUR, MINUTE, SECOND},
+};
 
 async fn client(store: &MemoryStore) -> Locker {
     Locker::builder().store(store.clone()).connect().await.unwrap()
@@ -73,6 +76,25 @@ async fn short_lock_is_renewed_while_the_scheduler_rests_for_a_long_one() {
     let short = locker.acquire("short").await.unwrap();
     sleep(MINUTE).await;
     assert!(!short.is_lost() && !long.is_lost());
+}
+
+#[tokio::test(start_paused = true)]
+async fn expiry_during_a_rest_of_the_scheduler_names_the_blocked_runtime() {
+    let logs = Logs::default();
+    let _logging = logs.capture_warnings();
+    let locker = Locker::builder().store(MemoryStore::new()).max_ttl(HOUR).connect().await.unwrap();
+    let _long = locker.with_options(LockOptions::new().ttl(HOUR)).acquire("long").await.unwrap();
+    sleep(SECOND).await;
+
+    let brief = locker.with_options(LockOptions::new().ttl(SECOND));
+    let blocked = brief.run("brief", async |guard| {
+        // Advances the clock without running any other task.
+        advance(MINUTE).now_or_never();
+        Ok::<_, RunError>(guard.is_lost())
+    });
+    blocked.await.unwrap_err();
+    let warnings = logs.take();
+    assert!(warnings.iter().any(|line| line.contains("blocked its runtime")), "{warnings:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

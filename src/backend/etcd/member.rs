@@ -221,7 +221,7 @@ fn failure(error: &Error) -> NodeFailure {
             cause = deeper;
         }
         return NodeFailure::Disconnected {
-            cause: advise_ca(cause.to_string(), "TlsOptions::ca_file"),
+            cause: advise_ca(cause.to_string(), "the TLS option ca_file"),
         };
     }
 

@@ -245,8 +245,6 @@ impl<L: Renewable> Scheduler<L> {
     async fn wait_for_next_scan(&self) {
         loop {
             let next_scan = self.schedule.state().next_scan;
-            let pause = next_scan.saturating_duration_since(Instant::now());
-            self.headroom.heartbeat.rest(pause.saturating_sub(POLL_INTERVAL));
             if timeout_at(next_scan, self.schedule.urgent.notified()).await.is_err() {
                 return;
             }

@@ -124,7 +124,7 @@ pub(super) fn hide_password(cause: String, config: &Config) -> String {
 }
 
 fn refusal(error: &Error) -> Refusal {
-    let mut cause = advise_ca(describe(error), "sslrootcert or TlsOptions::ca_file");
+    let mut cause = advise_ca(describe(error), "sslrootcert or the TLS option ca_file");
     if cause.ends_with(READ_ONLY) {
         cause.push_str("; use the primary's address, or turn off default_transaction_read_only");
     }

@@ -142,7 +142,7 @@ pub(super) fn io_message(details: &str) -> String {
     const TLS_ERRORS: [(&str, &str); 7] = [
         (
             "UnknownIssuer",
-            "the server's certificate has an unknown issuer; set its CA with TlsOptions::ca_file",
+            "the server's certificate has an unknown issuer; set its CA with the TLS option ca_file",
         ),
         ("NotValidForName", "the server's certificate is not valid for this host name"),
         ("InvalidCertificate(Expired", "the server's certificate has expired"),

@@ -46,7 +46,7 @@
 //!
 //! All keys of a script must be in one hash slot. [`Fence::of`] puts the fence in the slot that the
 //! resource name hashes to, honouring any hash tag. In the example, the fence shares a slot with
-//! `orders:42` and `{orders:42}:lines`.
+//! `orders:42` and `{orders:42}:parcels`.
 //!
 //! A name that contains `}` but no hash tag cannot be used on a cluster. Calls fail with
 //! `CROSSSLOT` and have no effect.

@@ -36,19 +36,6 @@ impl Fleet {
 
     /// Returns the state that an ordinary client would report for the node after connecting.
     pub(super) fn forecast(&self, index: usize, view: &FleetView, at: &At) -> NodeState {
-        let state = self.forecast_by_markers(index, view, at);
-
-        // A first admission inherits no elapsed quarantine while a node may hide another list.
-        let mut nodes = view.nodes.iter().zip(&view.unreachable);
-        let lacks_node = nodes.any(|(node, is_unreachable)| node.is_none() && *is_unreachable);
-        if state == NodeState::Voting && lacks_node && self.awaits_first_admission(view) {
-            let why = "the fleet is new and lacks a node; a locking client must stay connected for up to 10 s";
-            return NodeState::Quarantined { until: None, why: why.to_owned() };
-        }
-        state
-    }
-
-    fn forecast_by_markers(&self, index: usize, view: &FleetView, at: &At) -> NodeState {
         let observed = match self.outlook(index, view, at) {
             Outlook::Decided(state) => return state,
             Outlook::Unused(observed) => observed,
@@ -122,7 +109,7 @@ impl Fleet {
 
         // A marker with the new ID exists only in this forecast, so its quarantine has not begun.
         let begun = if marker.id == node.at.new_id { None } else { Some(marker) };
-        self.quarantine_forecast(&why, ttl, node.observed, begun)
+        self.quarantine_forecast(&why, ttl, node.view, node.observed, begun)
     }
 
     fn own_marker<'a>(&self, index: usize, observed: &'a Observation) -> Option<&'a Marker> {
@@ -140,7 +127,7 @@ impl Fleet {
         let longest = Duration::from_millis(self.longest(view));
         let ttl = longest.max(self.predecessor_ttl(view).unwrap_or_default());
         let begun = self.own_marker(index, observed);
-        self.quarantine_forecast(why, ttl, observed, begun)
+        self.quarantine_forecast(why, ttl, view, observed, begun)
     }
 
     /// Returns the state of a node if the whole fleet is unused.
@@ -158,7 +145,20 @@ impl Fleet {
         if begun.is_none() && observed.info.uptime.is_none_or(|uptime| uptime > ttl) {
             return NodeState::Voting;
         }
-        self.quarantine_forecast(&QuarantineReason::YoungServer.to_string(), ttl, observed, begun)
+        let why = QuarantineReason::YoungServer.to_string();
+        self.quarantine_forecast(&why, ttl, view, observed, begun)
+    }
+
+    /// Returns the state of a node that has waited out `ttl`. A first admission needs that of every node.
+    fn elapsed_forecast(&self, view: &FleetView, ttl: Duration) -> NodeState {
+        let has_waited = |observed: &Observation| {
+            stored_progress(&observed.info, observed.marker.as_ref()) >= self.wait_to_inherit(ttl)
+        };
+        let have_all_waited = view.nodes.iter().all(|node| node.as_ref().is_some_and(has_waited));
+        if have_all_waited || !self.awaits_first_admission(view) {
+            return NodeState::Voting;
+        }
+        NodeState::Quarantined { until: None, why: QuarantineReason::LateNode.to_string() }
     }
 
     /// Returns the state of a node that must wait out `ttl`.
@@ -168,6 +168,7 @@ impl Fleet {
         &self,
         why: &str,
         ttl: Duration,
+        view: &FleetView,
         observed: &Observation,
         begun: Option<&Marker>,
     ) -> NodeState {
@@ -177,7 +178,7 @@ impl Fleet {
             None => Duration::ZERO,
         };
         if elapsed >= self.with_drift(ttl) {
-            return NodeState::Voting;
+            return self.elapsed_forecast(view, ttl);
         }
 
         // The quarantine only advances without a connected client if the node has a usable clock, and its

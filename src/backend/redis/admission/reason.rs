@@ -28,6 +28,8 @@ pub(crate) enum QuarantineReason {
     NewFleet,
     /// The fleet seems to be new, but the locks of a server's predecessor may still be held.
     YoungServer,
+    /// Its own quarantine has elapsed, but the fleet's first admission also needs that of another node.
+    LateNode,
     /// It can evict keys, and a client that does not mirror its locks began the quarantine.
     Evicts,
     /// It evicted keys before all locks were mirrored.
@@ -56,6 +58,10 @@ impl fmt::Display for QuarantineReason {
             Self::NewFleet => "no reachable node has been used for locks yet",
             Self::YoungServer => {
                 "it has just started without data, so locks from before a restart may still be held"
+            }
+            Self::LateNode => {
+                "the fleet is new, and another node is missing or was late; a locking client must stay \
+                 connected for up to 10 s"
             }
             Self::Evicts => {
                 "it can evict locks, and is used by a client that cannot protect them (an earlier release, \
@@ -102,6 +108,12 @@ impl InspectedNode<'_> {
         // at most `DEFAULT_TTL`, so a longer quarantine has another cause.
         if marker.is_young() && quarantine_ttl_ms <= millis(DEFAULT_TTL) {
             return QuarantineReason::YoungServer;
+        }
+
+        let quarantine = self.fleet.with_drift(Duration::from_millis(quarantine_ttl_ms));
+        let has_elapsed = self.observed.waited_by(self.at.now) >= quarantine;
+        if has_elapsed && self.fleet.awaits_first_admission(self.view) {
+            return QuarantineReason::LateNode;
         }
 
         // Markers from earlier releases record no cause. Assume eviction if the server has evicted

@@ -147,7 +147,7 @@ impl QuorumWait {
     }
 
     fn needs_young_server(&self, observed: &[NodeStatus]) -> bool {
-        self.awaits_young && count_voting(observed) < majority::quorum(observed.len())
+        self.awaits_young && lacks_votes(observed)
     }
 
     fn final_deadline(&self, observed: &[NodeStatus]) -> Instant {
@@ -157,7 +157,6 @@ impl QuorumWait {
     /// Returns the deadline for the next change of a node's state, or `None` if connecting is done.
     fn deadline(&mut self, observed: &[NodeStatus]) -> Option<Instant> {
         let settled = count_settled(observed);
-        let voting = count_voting(observed);
         let final_deadline = self.final_deadline(observed);
         if settled < majority::quorum(observed.len()) {
             return Some(final_deadline);
@@ -169,10 +168,10 @@ impl QuorumWait {
             return Some(final_deadline);
         }
 
-        // Keep waiting if a quarantine is about to end, or if the nodes that are being inspected would
-        // complete a voting quorum.
+        // Keep waiting if a quarantine is about to end, or if nodes are being inspected while no quorum
+        // votes. Even a quarantined one counts, because a first admission needs a marker on every node.
         let expects_more_votes =
-            any_votes_by(observed, due_after(SOON)) || needs_joining_nodes(observed, voting);
+            any_votes_by(observed, due_after(SOON)) || needs_joining_nodes(observed);
         if expects_more_votes {
             return Some(final_deadline);
         }
@@ -183,7 +182,7 @@ impl QuorumWait {
         // A quorum has settled, so the other nodes only get a grace period. It starts when a call
         // first reaches this point.
         let since = *self.grace_since.get_or_insert_with(Instant::now);
-        Some(since.checked_add(grace(observed, voting)).unwrap_or(since))
+        Some(since.checked_add(grace(observed)).unwrap_or(since))
     }
 }
 
@@ -192,8 +191,9 @@ fn count_settled(observed: &[NodeStatus]) -> usize {
     observed.iter().filter(|status| is_settled(&status.state)).count()
 }
 
-fn count_voting(observed: &[NodeStatus]) -> usize {
-    observed.iter().filter(|status| status.state == NodeState::Voting).count()
+fn lacks_votes(observed: &[NodeStatus]) -> bool {
+    let voting = observed.iter().filter(|status| status.state == NodeState::Voting).count();
+    voting < majority::quorum(observed.len())
 }
 
 /// Fails if a node is unfit. During a failover, an address can briefly lead to a replica, so that
@@ -235,21 +235,15 @@ fn check_connected(
     Err(ConnectError::NoQuorum { connected, quorum, waited, nodes })
 }
 
-/// Whether a quorum only lacks nodes that have replied, and are being inspected.
-fn needs_joining_nodes(observed: &[NodeStatus], voting: usize) -> bool {
-    let missing = majority::quorum(observed.len()).saturating_sub(voting);
-    let joining = observed.iter().filter(|status| status.state == NodeState::Joining).count();
-    (1..=joining).contains(&missing)
+/// Whether no quorum votes, and a node that has replied is being inspected.
+fn needs_joining_nodes(observed: &[NodeStatus]) -> bool {
+    lacks_votes(observed) && observed.iter().any(|status| status.state == NodeState::Joining)
 }
 
-/// Returns how long to wait for the remaining nodes. They get longer if a quorum needs their votes.
-fn grace(observed: &[NodeStatus], voting: usize) -> Duration {
-    let missing = majority::quorum(observed.len()).saturating_sub(voting);
-    let arriving = observed
-        .iter()
-        .filter(|status| matches!(status.state, NodeState::Connecting | NodeState::Joining))
-        .count();
-    if (1..=arriving).contains(&missing) { SOON } else { GRACE }
+/// Returns how long to wait for the remaining nodes. They get longer while no quorum votes.
+fn grace(observed: &[NodeStatus]) -> Duration {
+    let is_connecting = observed.iter().any(|status| status.state == NodeState::Connecting);
+    if lacks_votes(observed) && is_connecting { SOON } else { GRACE }
 }
 
 /// Returns a server that has just started and the end of its wait, if no quorum exists without such servers.

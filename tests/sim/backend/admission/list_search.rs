@@ -37,29 +37,43 @@ fn random_list(random: &mut StdRng) -> List {
     nodes
 }
 
+#[derive(Clone, Copy)]
+struct Settings {
+    ttl: Duration,
+    is_existing: bool,
+}
+
 /// A process that waits for the lock, and keeps it.
 struct Replica {
     process: SimClient,
+    locker: Locker,
     started: Duration,
     granted: oneshot::Receiver<LockGuard>,
     guard: Option<LockGuard>,
 }
 
 impl Replica {
-    fn start(cluster: &SimCluster, list: &List, is_existing: bool) -> Self {
+    fn start(cluster: &SimCluster, list: &List, settings: Settings) -> Self {
         let process = cluster.client().with_list(list);
-        let builder = Locker::builder().sim_client(&process).wait_timeout(SECS(600));
-        let builder = if is_existing { builder.existing_fleet() } else { builder };
+        let builder =
+            Locker::builder().sim_client(&process).ttl(settings.ttl).wait_timeout(SECS(600));
+        let builder = if settings.is_existing { builder.existing_fleet() } else { builder };
         let locker = builder.connect_lazy().unwrap();
 
         let (grant, granted) = oneshot::channel();
         let own = process.clone();
+        let waiter = locker.clone();
         tokio::spawn(async move {
-            if let Some(Ok(guard)) = own.run(locker.acquire("r")).await {
+            if let Some(Ok(guard)) = own.run(waiter.acquire("r")).await {
                 grant.send(guard).ok();
             }
         });
-        Self { process, started: cluster.now(), granted, guard: None }
+        Self { process, locker, started: cluster.now(), granted, guard: None }
+    }
+
+    fn sees_another_list(&self) -> bool {
+        let nodes = self.locker.nodes();
+        nodes.iter().any(|node| node.state.to_string().contains("belongs to a different node list"))
     }
 
     fn holds(&mut self) -> bool {
@@ -86,13 +100,15 @@ struct Rollout {
     random: StdRng,
     old_list: List,
     new_list: List,
-    is_existing: bool,
+    settings: Settings,
     shared: Vec<Shared>,
     new: Replica,
     /// Whether the new list has had an admitted node.
     is_admitted: bool,
     /// Whether the replica that admitted it could have seen the old list.
     was_detectable: bool,
+    /// Until when the current replica must refuse, because it has reported the old list itself.
+    refuses_until: Duration,
 }
 
 fn has_marker(cluster: &SimCluster, node: usize, list: &List, state: &str) -> bool {
@@ -106,7 +122,8 @@ impl Rollout {
     /// Until the first admission, a replica often exits early, and leaves its markers.
     fn restart_replica(&mut self) {
         self.new.process.kill();
-        self.new = Replica::start(&self.cluster, &self.new_list, self.is_existing);
+        self.new = Replica::start(&self.cluster, &self.new_list, self.settings);
+        self.refuses_until = Duration::ZERO;
         for server in &mut self.shared {
             let is_cut_off = self.random.random_bool(0.6);
             *server = Shared { node: server.node, is_cut_off, ..Shared::default() };
@@ -162,11 +179,20 @@ impl Rollout {
 
         self.was_detectable = self.shared.iter().any(|server| server.was_seen);
         let is_admitted = |node| has_marker(cluster, node, new_list, "state: admitted");
-        self.is_admitted |= new_list.iter().any(|(_, node)| is_admitted(*node));
+        let has_admitted_node = new_list.iter().any(|(_, node)| is_admitted(*node));
+        if !self.is_admitted && has_admitted_node {
+            assert!(
+                cluster.now() >= self.refuses_until,
+                "admitted {new_list:?} beside {old_list:?}"
+            );
+        } else if !self.is_admitted && self.new.sees_another_list() {
+            self.refuses_until = cluster.now() + WATCH;
+        }
+        self.is_admitted |= has_admitted_node;
     }
 }
 
-/// Returns whether two replicas held the lock at once. Panics if the new one could have known.
+/// Returns whether replicas of lists that share a server held the lock at once. Panics if the new one could have known.
 async fn roll_out(seed: u64) -> bool {
     let mut random = StdRng::seed_from_u64(seed);
     let cluster = SimCluster::with_seed(NODES.len(), seed);
@@ -177,25 +203,27 @@ async fn roll_out(seed: u64) -> bool {
     let mut lists = std::iter::repeat_with(|| random_list(&mut random));
     let new_list = lists.find(|list| *list != old_list).unwrap();
 
-    let mut old = Replica::start(&cluster, &old_list, false);
+    let ttl = SECS([2, 10][random.random_range(0..2)]);
+    let mut old = Replica::start(&cluster, &old_list, Settings { ttl, is_existing: false });
     while !old.holds() {
         sleep(MS(100)).await;
     }
 
-    let is_existing = random.random_bool(0.5);
+    let settings = Settings { ttl, is_existing: random.random_bool(0.5) };
     let shared = new_list.iter().filter(|node| old_list.contains(node));
     let shared = shared.map(|(_, node)| Shared { node: *node, ..Shared::default() }).collect();
-    let new = Replica::start(&cluster, &new_list, is_existing);
+    let new = Replica::start(&cluster, &new_list, settings);
     let mut rollout = Rollout {
         cluster,
         random,
         old_list,
         new_list,
-        is_existing,
+        settings,
         shared,
         new,
         is_admitted: false,
         was_detectable: false,
+        refuses_until: Duration::ZERO,
     };
     rollout.restart_replica();
 
@@ -206,9 +234,9 @@ async fn roll_out(seed: u64) -> bool {
         rollout.observe();
         has_overlap |= rollout.new.holds() && old.holds();
     }
-    let Rollout { old_list, new_list, was_detectable, .. } = rollout;
+    let Rollout { old_list, new_list, was_detectable, shared, .. } = rollout;
     assert!(!(has_overlap && was_detectable), "FROM={seed} RUNS=1: {old_list:?} to {new_list:?}");
-    has_overlap
+    has_overlap && !shared.is_empty()
 }
 
 #[test]
@@ -224,6 +252,6 @@ fn two_holders_need_a_change_that_the_new_client_cannot_see() {
 
     // The control: the search does find the overlaps that no client can prevent.
     let overlaps = overlaps.into_inner();
-    println!("{overlaps} of {runs} rollouts had two holders after an undetectable change");
+    println!("{overlaps} of {runs} rollouts had two holders behind an unseen shared server");
     assert!(overlaps > 0 || runs < 40);
 }

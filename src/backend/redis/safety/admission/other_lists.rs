@@ -68,6 +68,12 @@ impl Fleet {
         self.with_drift(Duration::from_millis(marker.quarantine_ms()).max(DEFAULT_TTL))
     }
 
+    /// Returns how long every node must have been quarantined for a first admission to inherit a
+    /// quarantine for `lost_ttl`. A long `max_ttl` must not need a client that stays as long.
+    pub(crate) fn wait_to_inherit(&self, lost_ttl: Duration) -> Duration {
+        self.with_drift(lost_ttl.min(DEFAULT_TTL))
+    }
+
     pub(super) fn check_other_lists(view: &FleetView) -> Result<(), Refusal> {
         let Some(OtherList { node, marker, gone_since, .. }) = &view.other_list else {
             return Ok(());
@@ -82,17 +88,16 @@ impl Fleet {
 impl InspectedNode<'_> {
     /// Returns the earliest time for a fleet's first admission, after a quarantine for `lost_ttl`: when that
     /// has elapsed on every node, or when this client has watched for another list itself.
-    ///
-    /// The wait is at most the default TTL, so that a long `max_ttl` needs no client that stays as long.
     pub(super) fn first_admission_at(self, lost_ttl: Duration) -> Moment {
-        let wait = self.fleet.with_drift(lost_ttl.min(DEFAULT_TTL));
+        let wait = self.fleet.wait_to_inherit(lost_ttl);
         let elapsed_on = |node: &Option<Observation>| match node {
             Some(observed) => observed.has_waited_at(wait),
             None => Moment::NEVER,
         };
         let elapsed_everywhere = self.view.nodes.iter().map(elapsed_on).max();
 
-        let watched = self.observed.since.plus(wait);
+        // A short TTL does not make a slow node reply sooner.
+        let watched = self.observed.since.plus(self.fleet.with_drift(DEFAULT_TTL));
         elapsed_everywhere.map_or(watched, |elapsed| elapsed.min(watched))
     }
 }

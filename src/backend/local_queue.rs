@@ -63,7 +63,7 @@ impl Waiter<'_> {
     }
 
     /// Takes a turn if one is free.
-    pub(super) fn try_turn(&self) -> Option<SemaphorePermit<'_>> {
+    pub(crate) fn try_turn(&self) -> Option<SemaphorePermit<'_>> {
         self.queue.as_ref()?.try_acquire().ok()
     }
 }

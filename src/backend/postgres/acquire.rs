@@ -303,6 +303,12 @@ impl Session {
             return Ok(None);
         }
 
+        if let Some(turn) = waiter.try_turn() {
+            return Ok(Some(turn));
+        }
+
+        // The calls ahead may be waiting for a frozen server, which a probe detects sooner than they do.
+        self.pool.suspected.notify_one();
         timeout_at(due_after(params.wait), waiter.turn()).await.map_err(|_| {
             tracing::debug!(lock = name, "timed out in the local queue");
             AcquireError::Contended(failed_attempt(self.pool.report(Err(NodeFailure::NotAsked))))

@@ -33,6 +33,21 @@ async fn lock_survives_replies_that_outlast_the_request_timeout() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
+async fn crowd_on_a_server_that_has_just_frozen_sees_no_contention() {
+    let server = Postgres::start();
+    crate::support::timing::assert_meets_deadline(async || {
+        let locker = builder(&server.url()).wait_timeout(5 * SECOND).connect().await.unwrap();
+        server.freeze();
+        let results = join_all((0..300).map(|_| locker.acquire("free"))).await;
+        server.thaw();
+        let mut errors = results.into_iter().map(Result::unwrap_err);
+        errors.find(|error| !error.is_no_quorum()).map_or(Ok(()), |error| Err(error.to_string()))
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn overdue_renewal_keeps_its_connection_until_another_is_open() {
     let (server, _) = start().await;
     let proxy = Proxy::start(server.port());

@@ -27,14 +27,15 @@ run_stage() {
 stage_gate() {
     create_scratch
     step tests/run 2>&1 | tee "$scratch/default"
-    step tests/run --slow 2>&1 | tee "$scratch/slow"
-
-    # The fault search mostly waits, and its checker allows for stalls, so the lints run beside it.
     step cargo test --locked --all-features --test chaos --no-run
-    step env SEED=1 cargo test --locked --all-features --test chaos >"$scratch/chaos" 2>&1 &
-    step nice -n 19 .ci/lint
-    wait $! || fail "$(cat "$scratch/chaos")"
-    cat "$scratch/chaos"
+
+    # The lints use the time in which the slow tier and the fault search wait for servers. The delay
+    # lets the tests take Cargo's lock first.
+    (sleep 30 && step nice -n 19 .ci/lint) >"$scratch/lint" 2>&1 &
+    step tests/run --slow 2>&1 | tee "$scratch/slow"
+    step env SEED=1 cargo test --locked --all-features --test chaos
+    wait $! || fail "$(cat "$scratch/lint")"
+    cat "$scratch/lint"
 
     grep -hE '^ +Summary|^tests/run: (rounds|checks|left out|PASSED)|^    [^ ]+: needs ' "$scratch/default" "$scratch/slow" || true
 }

@@ -89,6 +89,8 @@ async fn lazy_client_waits_for_its_first_connections(cx: &Context) {
 /// On a thread without a tokio runtime, calls that need one fail instead of panicking. A lock whose
 /// `release` failed there must still become free.
 async fn calls_outside_a_runtime_do_not_panic(cx: &Context) {
+    // That thread reads real time, so a paused clock that lags would make the locks look expired.
+    tokio::time::sleep_until(std::time::Instant::now().into()).await;
     let (a, b) = cx.long_ttl_pair().await;
     let mut guard = a.acquire("x").await.unwrap();
     let other = a.acquire("y").await.unwrap();

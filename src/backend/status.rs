@@ -218,6 +218,8 @@ pub(crate) enum Transient {
     Replica,
     /// The node is quarantined because the fleet is empty and a server has just started.
     YoungServer,
+    /// The server is loading its data.
+    Loading,
 }
 
 /// The state that a node driver publishes.

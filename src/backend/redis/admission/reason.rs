@@ -60,7 +60,7 @@ impl fmt::Display for QuarantineReason {
                 "it has just started without data, so locks from before a restart may still be held"
             }
             Self::LateNode => {
-                "the fleet is new, and another node is missing or was late; a locking client must stay \
+                "the fleet looks new, and another node is missing or was late; a locking client must stay \
                  connected for up to 10 s"
             }
             Self::Evicts => {

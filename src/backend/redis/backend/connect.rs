@@ -85,7 +85,7 @@ pub(crate) async fn wait_for_quorum(
             return Err(error);
         }
 
-        let Some(deadline) = wait.deadline(&observed) else {
+        let Some(deadline) = wait.deadline(&observed, &causes) else {
             // No node is left to wait for.
             return Ok(());
         };
@@ -103,6 +103,7 @@ fn observe(node: &StatusReceiver) -> (NodeStatus, Option<Transient>) {
     let (mut status, cause) = node.status_and_cause();
     if status.state.is_loading() {
         status.state = NodeState::Joining;
+        return (status, Some(Transient::Loading));
     }
     (status, cause)
 }
@@ -147,7 +148,7 @@ impl QuorumWait {
     }
 
     fn needs_young_server(&self, observed: &[NodeStatus]) -> bool {
-        self.awaits_young && lacks_votes(observed)
+        self.awaits_young && missing_votes(observed) > 0
     }
 
     fn final_deadline(&self, observed: &[NodeStatus]) -> Instant {
@@ -155,7 +156,11 @@ impl QuorumWait {
     }
 
     /// Returns the deadline for the next change of a node's state, or `None` if connecting is done.
-    fn deadline(&mut self, observed: &[NodeStatus]) -> Option<Instant> {
+    fn deadline(
+        &mut self,
+        observed: &[NodeStatus],
+        causes: &[Option<Transient>],
+    ) -> Option<Instant> {
         let settled = count_settled(observed);
         let final_deadline = self.final_deadline(observed);
         if settled < majority::quorum(observed.len()) {
@@ -168,10 +173,9 @@ impl QuorumWait {
             return Some(final_deadline);
         }
 
-        // Keep waiting if a quarantine is about to end, or if nodes are being inspected while no quorum
-        // votes. Even a quarantined one counts, because a first admission needs a marker on every node.
+        // Keep waiting if a quarantine is about to end, or if a quorum needs nodes that are being inspected.
         let expects_more_votes =
-            any_votes_by(observed, due_after(SOON)) || needs_joining_nodes(observed);
+            any_votes_by(observed, due_after(SOON)) || needs_joining_nodes(observed, causes);
         if expects_more_votes {
             return Some(final_deadline);
         }
@@ -191,9 +195,10 @@ fn count_settled(observed: &[NodeStatus]) -> usize {
     observed.iter().filter(|status| is_settled(&status.state)).count()
 }
 
-fn lacks_votes(observed: &[NodeStatus]) -> bool {
+/// Returns how many more nodes must vote for a quorum.
+fn missing_votes(observed: &[NodeStatus]) -> usize {
     let voting = observed.iter().filter(|status| status.state == NodeState::Voting).count();
-    voting < majority::quorum(observed.len())
+    majority::quorum(observed.len()).saturating_sub(voting)
 }
 
 /// Fails if a node is unfit. During a failover, an address can briefly lead to a replica, so that
@@ -235,15 +240,22 @@ fn check_connected(
     Err(ConnectError::NoQuorum { connected, quorum, waited, nodes })
 }
 
-/// Whether no quorum votes, and a node that has replied is being inspected.
-fn needs_joining_nodes(observed: &[NodeStatus]) -> bool {
-    lacks_votes(observed) && observed.iter().any(|status| status.state == NodeState::Joining)
+/// Whether a quorum needs the nodes that have replied, and are being inspected.
+fn needs_joining_nodes(observed: &[NodeStatus], causes: &[Option<Transient>]) -> bool {
+    let joining = observed.iter().filter(|status| status.state == NodeState::Joining).count();
+    let loading = causes.iter().filter(|cause| **cause == Some(Transient::Loading)).count();
+    match missing_votes(observed) {
+        0 => false,
+        // Loading can take long, so it is only awaited if that completes a quorum. Any other node
+        // should get its marker, because a first admission needs one on every node.
+        missing => joining >= missing || joining > loading,
+    }
 }
 
 /// Returns how long to wait for the remaining nodes. They get longer while no quorum votes.
 fn grace(observed: &[NodeStatus]) -> Duration {
     let is_connecting = observed.iter().any(|status| status.state == NodeState::Connecting);
-    if lacks_votes(observed) && is_connecting { SOON } else { GRACE }
+    if missing_votes(observed) > 0 && is_connecting { SOON } else { GRACE }
 }
 
 /// Returns a server that has just started and the end of its wait, if no quorum exists without such servers.

@@ -89,15 +89,22 @@ impl InspectedNode<'_> {
     /// Returns the earliest time for a fleet's first admission, after a quarantine for `lost_ttl`: when that
     /// has elapsed on every node, or when this client has watched for another list itself.
     pub(super) fn first_admission_at(self, lost_ttl: Duration) -> Moment {
+        // A short TTL does not make a slow node reply sooner.
+        let watch = self.fleet.with_drift(DEFAULT_TTL);
+        let mut reachable = (0..self.view.nodes.len()).filter_map(|node| self.view.reachable(node));
+        if reachable.any(|observed| observed.info.is_loading) {
+            // That server is about to show its marker.
+            return self.at.now.plus(watch);
+        }
+
         let wait = self.fleet.wait_to_inherit(lost_ttl);
         let elapsed_on = |node: &Option<Observation>| match node {
-            Some(observed) => observed.has_waited_at(wait),
-            None => Moment::NEVER,
+            Some(observed) if observed.marker.is_some() => observed.has_waited_at(wait),
+            _ => Moment::NEVER,
         };
         let elapsed_everywhere = self.view.nodes.iter().map(elapsed_on).max();
 
-        // A short TTL does not make a slow node reply sooner.
-        let watched = self.observed.since.plus(self.fleet.with_drift(DEFAULT_TTL));
+        let watched = self.observed.since.plus(watch);
         elapsed_everywhere.map_or(watched, |elapsed| elapsed.min(watched))
     }
 }

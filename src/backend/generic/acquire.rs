@@ -228,7 +228,13 @@ impl Session {
             return Ok(None);
         }
 
-        match timeout_at(due_after(params.wait), waiter.turn()).await {
+        // The calls ahead may be waiting for a frozen store, which must be known before this one times out.
+        let turn = tokio::select! {
+            biased;
+            turn = timeout_at(due_after(params.wait), waiter.turn()) => turn,
+            never = self.calls.suspect_silence() => match never {},
+        };
+        match turn {
             Ok(turn) => Ok(turn),
             Err(_) if params.may_queue => {
                 let node = self.calls.node();

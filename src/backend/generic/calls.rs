@@ -6,6 +6,7 @@
 //! An operation first waits for one of the [`Slots`] of its class.
 
 use std::{
+    convert::Infallible,
     pin::{Pin, pin},
     sync::{Arc, Weak, atomic::AtomicBool},
     time::Duration,
@@ -13,7 +14,7 @@ use std::{
 
 use tokio::{
     sync::{Notify, Semaphore, oneshot},
-    time::timeout,
+    time::{sleep, timeout},
 };
 use tokio_util::task::AbortOnDropHandle;
 
@@ -42,6 +43,8 @@ use crate::{
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout of calls whose duration grows with the number of entries.
 pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(50);
+/// A working store answers several polls of a waiter within this time.
+const MAX_SILENCE: Duration = Duration::from_secs(1);
 /// How often an operation repeats a write that conflicts, before it fails.
 pub(super) const TRIES: usize = 8;
 
@@ -138,6 +141,16 @@ impl Calls {
 
     pub(super) fn timed(self: &Arc<Self>, limit: Duration) -> Timed {
         Timed { calls: Arc::clone(self), limit }
+    }
+
+    /// Requests a probe whenever no operation has succeeded for a while. Never resolves.
+    pub(super) async fn suspect_silence(&self) -> Infallible {
+        loop {
+            sleep(MAX_SILENCE).await;
+            if self.clock.now().since(*self.succeeded.lock()) >= MAX_SILENCE {
+                self.suspected.notify_one();
+            }
+        }
     }
 
     /// Runs an operation once its class has a free slot, for which it waits up to `max_wait_for_slot`.

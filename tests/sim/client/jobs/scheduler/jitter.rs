@@ -50,3 +50,16 @@ async fn pause_within_the_delay_keeps_the_run() {
     replica.locker.resume_job("job").await.unwrap();
     assert_eq!(job.starts_by(1_501).await, STARTS[..1]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn retry_of_a_requested_run_is_not_delayed() {
+    let behaviour = |run| (SECS(1), if run == 0 { Err("failed") } else { Ok(()) });
+    let job = Job { behaviour, ..jittered().await };
+    job.until(990).await;
+    job.replica(0).await;
+    job.until(1_001).await;
+    job.operator().await.trigger_job("job").await.unwrap();
+
+    let starts = job.starts_by(1_030).await;
+    assert!(matches!(starts[..], [(1_000, _), (1_000, _)]), "{starts:?}");
+}

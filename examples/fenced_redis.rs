@@ -58,7 +58,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // elsewhere.
     let accounts = match masters.urls().first() {
         Some(url) => {
-            // A service also needs the guide's reconnect policy and command timeout.
+            // A service also needs the guide's settings for lost connections.
             let client = Client::new(Config::from_url(url)?, None, None, None);
             client.init().await?;
             Accounts::Redis(Fence::of(ACCOUNT), client)

@@ -161,8 +161,8 @@ fn unknown_issuer_names_the_option_of_each_backend() {
     let other = rcgen::generate_simple_self_signed(["other".to_owned()]).unwrap();
     files.write("ca", &other.cert.pem());
     for (url, option) in [
-        (format!("rediss://127.0.0.1:{redis_port}"), "the TLS option ca_file"),
-        (format!("etcds://127.0.0.1:{}", etcds.port(0)), "the TLS option ca_file"),
+        (format!("rediss://127.0.0.1:{redis_port}"), "ca_file in the config file"),
+        (format!("etcds://127.0.0.1:{}", etcds.port(0)), "ca_file in the config file"),
         (format!("{}?sslmode=verify-full&sslrootcert=system", postgres.tcp_url()), "sslrootcert"),
         (format!("{}?ssl-mode=verify_identity", mysql.url()), "ssl-ca"),
     ] {

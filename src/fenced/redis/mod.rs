@@ -21,8 +21,8 @@
 //! ```
 //!
 //! The methods of [`Fence`] take a [fred] client for the server that stores the data, which need not
-//! be one of the lock's nodes. That server must run Valkey, or Redis 6.2 or later. Give the client
-//! a reconnect policy and a command timeout, as the [guide](crate::guide#fencing-writes) does. Its user needs
+//! be one of the lock's nodes. That server must run Valkey, or Redis 6.2 or later. Configure the client
+//! as the [guide](crate::guide#fencing-writes) does, so that it reconnects but resends nothing. Its user needs
 //! the ACL permissions `+evalsha +eval +type +get +set +hget +hset`, on the data's keys and on [`Fence::key`].
 //!
 #![doc = include_str!("other_clients.md")]
@@ -175,8 +175,8 @@ impl Fence {
     /// Sets the string at `key` and raises the fence, unless the token is stale. Clears the key's
     /// TTL.
     ///
-    /// Timeouts and retries follow the configuration of `client`. A retry is idempotent, and is
-    /// rejected if a later holder has raised the fence in the meantime.
+    /// Timeouts and retries follow the configuration of `client`. Set its `max_command_attempts` to 1: a
+    /// command that fred resends can be rejected as stale although its first copy was applied.
     ///
     /// # Errors
     ///

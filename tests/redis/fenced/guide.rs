@@ -9,10 +9,15 @@ use quorumlock::{
 type BoxError = Box<dyn Error + Send + Sync>;
 
 async fn connect(url: &str) -> Result<Client, BoxError> {
-    // By default, a command waits forever for a lost connection, and keeps the lock.
+    let timeout = Duration::from_secs(5);
     let redis = Builder::from_config(Config::from_url(url)?)
+        // Without these settings, a lost connection can block a holder forever, or repeat its write.
         .set_policy(ReconnectPolicy::new_constant(0, 1000))
-        .with_performance_config(|config| config.default_command_timeout = Duration::from_secs(5))
+        .with_performance_config(|config| config.default_command_timeout = timeout)
+        .with_connection_config(|config| {
+            config.unresponsive.max_timeout = Some(timeout);
+            config.max_command_attempts = 1;
+        })
         .build()?;
     redis.init().await?;
     Ok(redis)

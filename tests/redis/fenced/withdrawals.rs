@@ -1,9 +1,11 @@
 //! The Guide's withdrawal, in every interleaving of two holders.
 
 use quorumlock::fred::{cmd, types::Value};
+use tokio::time::timeout;
 
 use crate::support::{
     Server,
+    futures::eventually_async,
     interleave::{self, Account, INITIAL_BALANCE, Protocol, Turnstile},
     timing::LIMIT,
 };
@@ -94,13 +96,26 @@ async fn guide_pays_until_the_balance_is_too_low() {
 }
 
 #[tokio::test]
-async fn guide_pays_after_its_connection_was_closed() {
+async fn guide_reconnects_but_repeats_no_command() {
     let server = Server::start();
-    server.set_raw("account:7", "15", None);
+    server.set_raw("account:7", "100", None);
     let locker = Locker::open("memory://").await.unwrap();
     let redis = connect(&server.url()).await.unwrap();
-    server.command(&["CLIENT", "KILL", "TYPE", "normal"]);
+    assert!(pay(&locker, &redis).await.unwrap());
 
-    let paid = tokio::time::timeout(LIMIT, pay(&locker, &redis)).await;
-    assert!(paid.unwrap().unwrap());
+    // The server holds the script back, and then drops it with the connection.
+    server.ok(&["CLIENT", "PAUSE", "600000", "WRITE"]);
+    let disconnect = async {
+        let is_blocked = || {
+            server.command(&["INFO", "clients"]).into_text().unwrap().contains("blocked_clients:1")
+        };
+        eventually_async("the fenced read", LIMIT, is_blocked).await;
+        server.command(&["CLIENT", "KILL", "TYPE", "normal"]);
+        server.ok(&["CLIENT", "UNPAUSE"]);
+    };
+    let (interrupted, ()) = tokio::join!(pay(&locker, &redis), disconnect);
+    interrupted.unwrap_err();
+
+    assert!(timeout(LIMIT, pay(&locker, &redis)).await.unwrap().unwrap());
+    assert_eq!(server.get("account:7").as_deref(), Some("80"));
 }

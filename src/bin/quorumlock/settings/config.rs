@@ -92,10 +92,14 @@ pub(crate) fn invalid(why: &str) -> Failure {
 
 /// Describes a connection error in terms of the config file's settings.
 pub(crate) fn explain(error: &impl ToString) -> String {
-    let message = error.to_string().replace("tls()", "[tls]").replace(
-        "TlsOptions::danger_skip_verification()",
-        "danger_skip_verification = true in the config file's [tls] table",
-    );
+    let message = error
+        .to_string()
+        .replace("tls()", "[tls]")
+        .replace("the TLS option ca_file", "ca_file in the config file's [tls] table")
+        .replace(
+            "TlsOptions::danger_skip_verification()",
+            "danger_skip_verification = true in the config file's [tls] table",
+        );
     if message.contains("NOAUTH") {
         format!("{}; or set password_file in the config file", message.trim_end_matches('.'))
     } else if message.contains("existing_fleet is not supported") {

@@ -254,7 +254,7 @@ async fn receipt_that_names_an_unwritten_row_is_an_unknown_outcome() {
     let server = start().await;
     let (proxy, store) = behind_proxy(&server);
     let _busy = keep_busy(&store).await;
-    proxy.rewrite_once("BIT_OR(flag)", "BIT_OR(   3)");
+    proxy.rewrite_once("BIT_OR(flag + 0)", "BIT_OR(       3)");
     let (_, absent) = tokio::join!(renew(&store, 0), renew(&store, "absent"));
     assert!(matches!(absent, Err(StoreError::Unavailable(_))), "{absent:?}");
 }

@@ -232,7 +232,7 @@ impl Session {
         let turn = tokio::select! {
             biased;
             turn = timeout_at(due_after(params.wait), waiter.turn()) => turn,
-            never = self.calls.suspect_silence() => match never {},
+            never = self.calls.suspect_silence(), if !self.calls.is_in_process() => match never {},
         };
         match turn {
             Ok(turn) => Ok(turn),

@@ -61,7 +61,7 @@ impl fmt::Display for QuarantineReason {
             }
             Self::LateNode => {
                 "the fleet looks new, and another node is missing or was late; a locking client must stay \
-                 connected for up to 10 s"
+                 connected for up to 10 s, and while a node loads its data"
             }
             Self::Evicts => {
                 "it can evict locks, and is used by a client that cannot protect them (an earlier release, \

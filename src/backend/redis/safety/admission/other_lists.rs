@@ -93,8 +93,8 @@ impl InspectedNode<'_> {
         let watch = self.fleet.with_drift(DEFAULT_TTL);
         let mut reachable = (0..self.view.nodes.len()).filter_map(|node| self.view.reachable(node));
         if reachable.any(|observed| observed.info.is_loading) {
-            // That server is about to show its marker.
-            return self.at.now.plus(watch);
+            // That server is about to show its marker. Drivers inspect more often after each change of this time.
+            return self.at.now.rounded_down(watch).plus(watch);
         }
 
         let wait = self.fleet.wait_to_inherit(lost_ttl);

@@ -47,7 +47,8 @@ impl MySql {
                 &["--auth-root-authentication-method=normal", "--skip-test-db"],
             )
         } else {
-            options.push("--mysqlx=OFF");
+            // Replicas follow log positions, and MySQL 9 would put GTIDs into dumps.
+            options.extend(["--mysqlx=OFF", "--gtid-mode=OFF"]);
             (binary(), &["--initialize-insecure"])
         };
         let mut common = vec![format!("--datadir={}", data.display())];

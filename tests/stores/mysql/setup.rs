@@ -2,7 +2,10 @@
 
 use std::fs;
 
-use quorumlock::{ConnectError, Locker, conformance::internal::eventually, store::MySqlStore};
+use quorumlock::{
+    ConnectError, Locker,
+    store::{MySqlStore, Probe, Store},
+};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use sqlx::{Executor, mysql::MySqlPoolOptions};
 
@@ -151,7 +154,6 @@ async fn running_client_recovers_once_it_may_create_the_tables() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
 async fn user_that_cannot_see_a_table_starts_no_quarantine() {
     let server = MySql::start();
     let other = Locker::open(&server.url()).await.unwrap();
@@ -159,12 +161,12 @@ async fn user_that_cannot_see_a_table_starts_no_quarantine() {
         format!("GRANT SELECT, INSERT, UPDATE, DELETE ON quorumlock_{table} TO idle@'127.0.0.1';")
     });
     server.sql(&format!("CREATE USER idle@'127.0.0.1'; {}", grants.concat()));
-    let idle = Locker::open(&server.url().replace("root", "idle")).await.unwrap();
-    let generation = || server.sql("SELECT epoch FROM quorumlock_state");
-    let before = generation();
+    // Only probes run, because any other call would find the denial first.
+    let idle = MySqlStore::open(&server.url().replace("root", "idle").parse().unwrap());
+    idle.probe(&Probe::default()).await.unwrap();
 
     server.sql("REVOKE ALL ON quorumlock_entries FROM idle@'127.0.0.1'");
-    eventually("a probe of the idle client", async || !idle.is_ready()).await;
-    assert_eq!(generation(), before);
+    let error = idle.probe(&Probe::default()).await.unwrap_err();
+    assert!(error.to_string().contains("denied"), "{error}");
     other.try_acquire("x").await.unwrap().release().await.unwrap();
 }

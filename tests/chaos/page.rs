@@ -97,7 +97,7 @@ fn is_simulated(name: &str) -> bool {
 }
 
 fn deployment(name: &str, Total { commits, versions, released, summary, .. }: &Total) -> String {
-    let list = |items: &BTreeSet<String>| Vec::from_iter(items.iter().cloned()).join(", ");
+    let list = |items: &BTreeSet<String>| items.iter().cloned().collect::<Vec<_>>().join(", ");
     let name = name.replace(WITH_RELEASED, &format!(" with {}", list(released)));
     let version = if commits.is_empty() {
         "not recorded".to_owned()

@@ -54,11 +54,13 @@ impl Masters {
     fn start_processes(&mut self, server: &str, count: usize) -> Result<(), Box<dyn Error>> {
         self.description = format!("{count} local {server} processes");
         for _ in 0..count {
-            let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-            self.running.push(Running::Process(start_process(server, port)?));
-            self.urls.push(format!("redis://127.0.0.1:{port}"));
+            let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+            self.running.push(Running::Process(start_process(server, address.port())?));
+            self.urls.push(format!("redis://{address}"));
+            // Until this server listens, the next one could get the same port.
+            wait_for(&address.to_string())?;
         }
-        self.wait_for_all()
+        Ok(())
     }
 
     fn start_containers(&mut self, count: usize) -> Result<(), Box<dyn Error>> {
@@ -68,8 +70,9 @@ impl Masters {
             let (container, address) = start_container(&image)?;
             self.running.push(Running::Container(container));
             self.urls.push(format!("redis://{address}"));
+            wait_for(&address)?;
         }
-        self.wait_for_all()
+        Ok(())
     }
 
     fn simulate(count: usize) -> Self {
@@ -77,10 +80,6 @@ impl Masters {
         let cluster = SimCluster::new(count);
         let running = (0..count).map(|node| Running::Simulated(cluster.clone(), node)).collect();
         Self { description, urls: Vec::new(), running }
-    }
-
-    fn wait_for_all(&self) -> Result<(), Box<dyn Error>> {
-        self.urls.iter().try_for_each(|url| wait_for(url.trim_start_matches("redis://")))
     }
 
     /// Returns a description of the servers.

@@ -19,7 +19,7 @@ fn run_waits_for_a_young_server_within_its_limit() {
     let server = Server::start();
     let limited = run(REMOTE, &server, &["-w", "1"]);
     assert_eq!(limited.status.code(), Some(69), "{limited:?}");
-    assert!(text(&limited.stderr).contains("about 11 s; raise or omit -w"), "{limited:?}");
+    assert!(text(&limited.stderr).contains("about 11 s; if you set -w, raise"), "{limited:?}");
     let patient = run(REMOTE, &server, &["-n"]);
     assert!(patient.status.success(), "{patient:?}");
     assert!(server.info("server")["uptime_in_seconds"].parse::<u64>().unwrap() >= 10);

@@ -32,7 +32,8 @@ const UNDO_TIMEOUT: Duration = Duration::from_secs(5);
 const YOUNG_SERVER: &str =
     "a server has just started without data, so the first lock takes about 11 s";
 /// Unlike flock's, `-w 0` differs from `-n`, which waits for a quarantine.
-const QUARANTINE_ADVICE: &str = "; raise or omit -w, or use -n, which skips only a held lock";
+const QUARANTINE_ADVICE: &str =
+    "; if you set -w, raise or omit it, or use -n, which skips only a held lock";
 
 /// Deadlines on the machine's clock.
 #[derive(Clone, Copy, Debug)]

@@ -27,15 +27,14 @@ run_stage() {
 stage_gate() {
     create_scratch
     step tests/run 2>&1 | tee "$scratch/default"
-    step cargo test --locked --all-features --test chaos --no-run
 
-    # The lints use the time in which the slow tier and the fault search wait for servers. The delay
-    # lets the tests take Cargo's lock first.
+    # The lints use the time in which the slow tier waits for servers. The delay lets the tests take
+    # Cargo's lock first.
     (sleep 30 && step nice -n 19 .ci/lint) >"$scratch/lint" 2>&1 &
     step tests/run --slow 2>&1 | tee "$scratch/slow"
-    step env SEED=1 cargo test --locked --all-features --test chaos
     wait $! || fail "$(cat "$scratch/lint")"
     cat "$scratch/lint"
+    step env SEED=1 cargo test --locked --all-features --test chaos
 
     grep -hE '^ +Summary|^tests/run: (rounds|checks|left out|PASSED)|^    [^ ]+: needs ' "$scratch/default" "$scratch/slow" || true
 }

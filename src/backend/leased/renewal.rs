@@ -324,3 +324,34 @@ impl<L: Renewable> Drop for Scheduler<L> {
         expire_without_runtime(&leases, |lease| lease.expire());
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::runtime::Handle;
+
+    use super::*;
+    use crate::{
+        runtime::clock::Clock,
+        types::{Defaults, LockOptions},
+    };
+
+    impl Renewable for Box<LeaseTimer> {
+        async fn renew(&self) {}
+    }
+
+    // The client signals the loss first, but its table of held locks can miss one.
+    #[tokio::test(start_paused = true)]
+    async fn shutdown_ends_every_registered_lease() {
+        let clock = Clock::Tokio;
+        let params = Defaults::default().params(LockOptions::new()).unwrap();
+        let lease = Arc::new(Box::new(LeaseTimer::new(clock, params, clock.now())));
+        let spawner = Spawner::new(Handle::current());
+        let renewals = Renewals::start(&spawner, 1, Headroom::new(clock, 1), |_| ());
+        let _registration = renewals.register(Arc::clone(&lease));
+        assert!(!lease.remaining().is_zero());
+
+        renewals.shut_down();
+        assert!(lease.remaining().is_zero());
+        assert!(matches!(lease.loss().reason(), Some(Reason::ShutDown)));
+    }
+}

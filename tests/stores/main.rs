@@ -11,7 +11,9 @@
     reason = "a failing test may panic"
 )]
 
+#[cfg_attr(not(feature = "conformance"), allow(dead_code, reason = "only `broken` adds defects"))]
 mod model;
+#[cfg(feature = "conformance")]
 mod directory;
 #[cfg(feature = "conformance")]
 mod broken;

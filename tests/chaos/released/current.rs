@@ -1,7 +1,4 @@
-//! Replaces the calls of the workload that the previous release lacks.
+//! Replaces the calls of the workload that the previous release lacks, or keeps private.
 
-use crate::LockGuard;
-
-pub(super) fn is_lost(guard: &LockGuard) -> bool {
-    guard.is_lost()
-}
+// `build` exports this function.
+pub(super) use crate::released::conformance::chaos::is_lost;

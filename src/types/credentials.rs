@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 
 /// A password or token, and optionally a user name.
 ///
@@ -44,6 +44,16 @@ impl fmt::Debug for Credentials {
 /// Fetches the credentials for a server address.
 pub(crate) type CredentialsCallback =
     Arc<dyn Fn(String) -> BoxFuture<'static, Result<Credentials, String>> + Send + Sync>;
+
+pub(crate) fn into_callback<F, E>(
+    fetch: impl Fn(String) -> F + Send + Sync + 'static,
+) -> CredentialsCallback
+where
+    F: Future<Output = Result<Credentials, E>> + Send + 'static,
+    E: fmt::Display,
+{
+    Arc::new(move |address| fetch(address).map_err(|error| error.to_string()).boxed())
+}
 
 /// Why a client that takes its login from a sqlx pool opens no more connections.
 #[cfg(any(feature = "mysql", all(feature = "postgres", feature = "sqlx")))]

@@ -20,5 +20,6 @@ mod sentinel;
 mod cluster;
 mod migration;
 mod sharding;
+mod fence;
 
 use test_support::{self as support, logs};

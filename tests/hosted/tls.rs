@@ -3,7 +3,7 @@
 use std::{env, fs, sync::Arc};
 
 use quorumlock::{
-    ConnectError, LockerBuilder, TlsOptions,
+    ConnectError, FenceConnection, Locker, LockerBuilder, TlsOptions,
     fred::{
         rustls::{ClientConfig, RootCertStore},
         types::config::{Config, ServerConfig, TlsConnector},
@@ -21,6 +21,17 @@ use crate::{
         twin::say,
     },
 };
+
+mod guide {
+    include!("../redis/fenced/guide.rs");
+
+    pub(super) async fn withdraw_ten(
+        locker: &Locker,
+        redis: &FenceConnection,
+    ) -> Result<bool, String> {
+        pay(locker, redis).await.map_err(|error| format!("{error:?}"))
+    }
+}
 
 /// A private CA and one certificate that it issued, as PEM files.
 struct Pki {
@@ -147,6 +158,23 @@ async fn connector_of_a_fred_config_is_used() {
         ..Config::default()
     });
     assert_locks_work(builder().fred_configs(configs)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn guide_withdraws_over_mutual_tls_with_a_private_ca() {
+    let pki = Pki::for_name("localhost");
+    let node = TlsServer::cluster(&pki, &["--tls-auth-clients", "yes"]);
+    node.server.set_raw("account:7", "100", None);
+    let locker = Locker::open("memory://").await.unwrap();
+    let redis = FenceConnection::new(&node.cluster_url("localhost")).unwrap().timeout(LIMIT);
+
+    let untrusted = guide::withdraw_ten(&locker, &redis).await.unwrap_err();
+    assert!(untrusted.contains("certificate"), "{untrusted}");
+    assert_eq!(guide::withdraw_ten(&locker, &redis.tls(pki.mutual()).unwrap()).await, Ok(true));
+    assert_eq!(node.server.get("account:7").as_deref(), Some("90"));
+
+    let plaintext = FenceConnection::new(&node.server.url()).unwrap();
+    assert!(plaintext.tls(pki.trusted()).unwrap_err().to_string().contains("rediss://"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

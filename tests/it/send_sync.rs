@@ -33,6 +33,7 @@ fn all_types_can_be_shared_between_threads() {
     is_shareable::<Election>();
     is_shareable::<AllGuard>();
     is_shareable::<AllGuard<FencedGuard>>();
+    is_shareable::<quorumlock::FenceConnection>();
     is_shareable::<NodeStatus>();
     is_shareable::<NodeEvents>();
     is_shareable::<RedisNode>();

@@ -1,13 +1,11 @@
 //! Builder options for TLS, authentication, monitoring and hosted services.
 
-use std::{fmt::Display, sync::Arc};
-
-use futures::{FutureExt, TryFutureExt};
+use std::fmt::Display;
 
 use super::LockerBuilder;
-use crate::types::Credentials;
 #[cfg(feature = "rustls")]
 use crate::types::tls::TlsOptions;
+use crate::types::{Credentials, credentials::into_callback};
 
 impl LockerBuilder {
     /// Sets a custom CA or client certificate for all connections, including those to sentinels and Cluster nodes.
@@ -67,9 +65,7 @@ impl LockerBuilder {
         F: Future<Output = Result<Credentials, E>> + Send + 'static,
         E: Display,
     {
-        self.connection.credentials = Some(Arc::new(move |address: String| {
-            fetch(address).map_err(|error| error.to_string()).boxed()
-        }));
+        self.connection.credentials = Some(into_callback(fetch));
         self
     }
 

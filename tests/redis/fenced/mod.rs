@@ -1,5 +1,6 @@
 //! Reads and writes that check a fencing token.
 
+mod connection;
 mod redis_crate;
 mod withdrawals;
 mod writes;

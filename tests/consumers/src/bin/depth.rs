@@ -184,6 +184,7 @@ async fn level_9() {
 
     // Fencing.
     await_each! {
+        fence.claim(any::<&quorumlock::FenceConnection>(), TOKEN),
         fence.claim(redis, TOKEN),
         fence.get(redis, NAME, TOKEN),
         fence.hget(redis, NAME, NAME, TOKEN),

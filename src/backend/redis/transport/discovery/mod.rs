@@ -177,7 +177,27 @@ impl Discovery {
     }
 
     pub(super) fn addresses(&self, master: &Master) -> Vec<Server> {
-        self.shared.state().peers.addresses(&master.address)
+        self.addresses_of(&master.address)
+    }
+
+    pub(super) fn addresses_of(&self, peer: &Server) -> Vec<Server> {
+        self.shared.state().peers.addresses(peer)
+    }
+
+    /// Returns a Cluster node that has just replied, and is not cut off from the majority.
+    pub(super) async fn healthy_member(&self) -> Result<Server, NodeFailure> {
+        let member = self.round(|peers, round| peers.healthy_member(round)).await;
+        member.map_err(|cause| unreachable(&cause))
+    }
+
+    /// Checks that the server at `address`, which has this node ID, belongs to the Cluster.
+    pub(super) async fn verify_member(
+        &self,
+        address: &Server,
+        id: &str,
+    ) -> Result<(), NodeFailure> {
+        let listed = self.round(|peers, _| peers.is_member(id).then_some(())).await;
+        listed.map_err(|_| unreachable(&format!("{address} is not a known member of this Cluster")))
     }
 
     /// How long the sentinels wait before they consider the master down. `None` in a Cluster.

@@ -68,6 +68,8 @@ pub(super) struct Topology {
     pub(super) ids: BTreeSet<String>,
     /// The number of masters that serve slots.
     pub(super) masters: usize,
+    /// Whether the sender reaches a majority of those. Otherwise, it serves no requests.
+    pub(super) reaches_majority: bool,
     /// The other address of each node that announces both an IP address and a host name.
     /// `CLUSTER NODES` does not show which of them the Cluster prefers.
     pub(super) fallbacks: BTreeMap<Server, Server>,
@@ -183,6 +185,8 @@ impl Report {
             cluster: Some(Topology {
                 ids: nodes.iter().map(|node| node.id.to_owned()).collect(),
                 masters: masters.len(),
+                reaches_majority: masters.iter().filter(|node| node.is_reachable()).count()
+                    >= quorum(masters.len()),
                 fallbacks: fallback_addresses(&nodes, queried, uses_tls),
             }),
         })
@@ -250,6 +254,10 @@ impl<'a> ClusterNode<'a> {
 
     fn has_flag(&self, flag: &str) -> bool {
         self.flags.split(',').any(|own| own == flag)
+    }
+
+    fn is_reachable(&self) -> bool {
+        !self.has_flag("fail") && !self.has_flag("fail?")
     }
 
     fn serves_slots(&self) -> bool {

@@ -273,6 +273,21 @@ impl Peers {
         }
     }
 
+    /// Returns a Cluster node that has replied in this round, and reaches a majority of the masters.
+    pub(super) fn healthy_member(&self, round: u64) -> Option<Server> {
+        for (address, peer) in &self.by_address {
+            let topology = self.member_report(peer).and_then(|report| report.cluster.as_ref());
+            if peer.replied_round >= round && topology.is_some_and(|view| view.reaches_majority) {
+                return Some(address.clone());
+            }
+        }
+        None
+    }
+
+    pub(super) fn is_member(&self, id: &str) -> bool {
+        self.members.contains(id)
+    }
+
     /// Returns the address, followed by the fallback that a member lists for it. A seed has none,
     /// because any server that replies for a seed becomes a member.
     pub(super) fn addresses(&self, address: &Server) -> Vec<Server> {

@@ -218,3 +218,22 @@ fn late_replies_do_not_confirm_a_later_round() {
     peers.record(&at(2), earlier, Ok(sentinel("b", 10, 0)));
     assert!(peers.decide(earlier, 0).is_some() && peers.decide(later, 0).is_none());
 }
+
+#[test]
+fn healthy_member_has_just_replied_and_reaches_a_majority() {
+    let cut_off = THREE_SHARDS
+        .replace("two master", "two master,fail?")
+        .replace("h:3@0 master", "h:3@0 master,fail");
+    let mut peers = seeded_with(vec![at(1)]);
+    let first = peers.begin_round();
+    let (_, report) = cluster(&cut_off, 1);
+    peers.record(&at(1), first, Ok(report));
+    assert_eq!(peers.healthy_member(first), None);
+
+    let (_, report) = cluster(THREE_SHARDS, 2);
+    peers.record(&at(2), first, Ok(report));
+    assert_eq!(peers.healthy_member(first), Some(at(2)));
+
+    let second = peers.begin_round();
+    assert_eq!(peers.healthy_member(second), None);
+}

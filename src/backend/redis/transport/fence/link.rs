@@ -1,0 +1,201 @@
+//! One connection for fenced calls. It is never reopened, so fred cannot resend a call.
+
+use std::{sync::Arc, time::Duration};
+
+use fred::{
+    clients::Client,
+    interfaces::ClientLike,
+    types::config::{Options, Server},
+};
+use futures::{
+    FutureExt,
+    future::{BoxFuture, Shared},
+};
+use tokio::time::{Instant, timeout};
+
+use crate::{
+    backend::redis::{
+        protocol::{script::of_script, server_info::run_id},
+        transport::{
+            RedisNode,
+            discovery::{Discovery, Master, own_node_id},
+            reply::{CLOSED, failed_call, timed_out},
+            socket::{Purpose, Socket, UNBOUNDED, request, while_open},
+        },
+    },
+    fenced::redis::call::{Call, Reply},
+    runtime::{Mutex, due_after},
+    types::{ErrorCode, NodeFailure},
+};
+
+/// A firewall or load balancer may drop a connection that is idle for longer, without notice. The
+/// next call on it would fail with an unknown outcome.
+const MAX_IDLE: Duration = Duration::from_secs(60);
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Target {
+    /// The configured server, the sentinels' master, or any node of a Cluster.
+    Entry,
+    /// The address to which a Cluster has redirected a call.
+    Owner(Server),
+}
+
+pub(super) struct Link {
+    client: Client,
+    /// Owns fred's task, and resolves when the connection has closed.
+    closed: Shared<BoxFuture<'static, ()>>,
+    sentinels: Option<Sentinels>,
+    /// New calls use the link until then. A call lowers this to its deadline, and a reply raises it, so
+    /// a silent server is left even if its calls are cancelled. `None` once the link is retired.
+    usable_until: Mutex<Option<Instant>>,
+}
+
+/// The sentinels, and the master that they reported for this link.
+struct Sentinels {
+    discovery: Arc<Discovery>,
+    master: Master,
+}
+
+impl Link {
+    /// Connects to `target`. A discovered address may have passed to another deployment, so the
+    /// server must also prove its identity.
+    pub(super) async fn open(node: &RedisNode, target: Target) -> Result<Self, NodeFailure> {
+        let connector = &node.connector;
+        let attempt = async {
+            match &node.discovery {
+                None => Ok(Self::new(connector.open(&[], Purpose::Data).await?, None)),
+                Some(cluster) if cluster.is_cluster() => {
+                    Self::open_in_cluster(node, cluster, target).await
+                }
+                Some(sentinels) => Self::open_under_sentinel(node, sentinels).await,
+            }
+        };
+
+        timeout(connector.timeout, attempt.boxed()).await.unwrap_or_else(|_| {
+            let slow_lookup =
+                connector.slow_lookup(&connector.servers().hosts(), connector.timeout);
+            Err(slow_lookup.unwrap_or_else(|| timed_out(connector.uses_tls())))
+        })
+    }
+
+    async fn open_in_cluster(
+        node: &RedisNode,
+        discovery: &Discovery,
+        target: Target,
+    ) -> Result<Self, NodeFailure> {
+        let address = match target {
+            Target::Entry => discovery.healthy_member().await?,
+            Target::Owner(address) => address,
+        };
+        let mut socket =
+            node.connector.open(&discovery.addresses_of(&address), Purpose::Data).await?;
+
+        let nodes = read_text(&mut socket, "CLUSTER", "NODES").await?;
+        discovery.verify_member(&address, own_node_id(&nodes).unwrap_or_default()).await?;
+        Ok(Self::new(socket, None))
+    }
+
+    async fn open_under_sentinel(
+        node: &RedisNode,
+        discovery: &Arc<Discovery>,
+    ) -> Result<Self, NodeFailure> {
+        let master = discovery.locate().await?;
+        let mut socket = node.connector.open(&discovery.addresses(&master), Purpose::Data).await?;
+
+        let info = read_text(&mut socket, "INFO", "server").await?;
+        discovery.verify(&master, run_id(&info)).await?;
+        Ok(Self::new(socket, Some(Sentinels { discovery: Arc::clone(discovery), master })))
+    }
+
+    fn new(socket: Socket, sentinels: Option<Sentinels>) -> Self {
+        Self {
+            client: socket.client,
+            closed: socket.task.map(drop).boxed().shared(),
+            sentinels,
+            usable_until: Mutex::new(Some(due_after(MAX_IDLE))),
+        }
+    }
+
+    pub(super) fn host(&self) -> String {
+        let server = self.client.client_config().server.hosts().pop();
+        server.map(|server| server.host.to_string()).unwrap_or_default()
+    }
+
+    pub(super) fn is_usable(&self) -> bool {
+        let is_current = self.usable_until.lock().is_some_and(|until| Instant::now() < until);
+        is_current && self.closed.clone().now_or_never().is_none()
+    }
+
+    /// Sends `call` once. The caller enforces `deadline`. After an error, the call may have run.
+    pub(super) async fn send(
+        &self,
+        call: &Call<'_>,
+        deadline: Instant,
+    ) -> Result<Reply, NodeFailure> {
+        if let Some(until) = self.usable_until.lock().as_mut() {
+            *until = deadline.min(*until);
+        }
+
+        let reply = self.confirmed_reply(call).await;
+
+        let mut usable_until = self.usable_until.lock();
+        let is_healthy = reply.as_ref().is_ok_and(|reply| !needs_new_connection(reply));
+        if !is_healthy {
+            *usable_until = None;
+        } else if let Some(until) = usable_until.as_mut() {
+            *until = due_after(MAX_IDLE);
+        }
+        reply
+    }
+
+    async fn confirmed_reply(&self, call: &Call<'_>) -> Result<Reply, NodeFailure> {
+        let options = Options { timeout: Some(UNBOUNDED), ..Options::default() };
+        let client = self.client.with_options(&options);
+
+        // fred never completes a command on a closed connection.
+        let reply = tokio::select! {
+            biased;
+            reply = call.send(&client) => reply.map_err(|error| failed_call(&error, UNBOUNDED))?,
+            () = self.closed.clone() => {
+                return Err(NodeFailure::Disconnected { cause: CLOSED.to_owned() });
+            }
+        };
+
+        // After a failover, the old master accepts writes until the sentinels demote it several
+        // seconds later. It then discards them.
+        if let Some(Sentinels { discovery, master }) = &self.sentinels {
+            discovery.confirm(master).await?;
+        }
+        Ok(reply)
+    }
+}
+
+async fn read_text(
+    socket: &mut Socket,
+    command: &'static str,
+    argument: &str,
+) -> Result<String, NodeFailure> {
+    let args = [argument];
+    let reply = request(&socket.client, command, &args, UNBOUNDED);
+    Ok(while_open(&mut socket.task, reply).await?.into_string().unwrap_or_default())
+}
+
+/// Whether the server is no working master or denies the user. A new connection may then reach
+/// another server, or log in as another user.
+fn needs_new_connection(reply: &Reply) -> bool {
+    let (Reply::Refused(error) | Reply::Failed(error)) = reply else { return false };
+    let message = of_script(error.details());
+    let has_known_code = matches!(
+        ErrorCode::of(message),
+        Some(
+            ErrorCode::ReadOnly
+                | ErrorCode::MasterDown
+                | ErrorCode::Loading
+                | ErrorCode::ClusterDown
+                | ErrorCode::NoAuth
+                | ErrorCode::NoPerm
+        )
+    );
+    // A deposed master with `min-replicas-to-write` sends this one.
+    has_known_code || message.starts_with("NOREPLICAS")
+}

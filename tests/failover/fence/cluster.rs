@@ -1,0 +1,224 @@
+//! Routing, migrations and failovers on a Cluster with three masters.
+
+use std::error::Error;
+
+use quorumlock::{
+    FenceConnection, Locker,
+    fenced::redis::{Fence, FencedScript},
+    fred::prelude::{Builder, ClientLike, Config},
+};
+
+use super::{
+    TOKEN, Workload, fail_over_by_hand, lose_master, lose_reply, workload::accounts, write_error,
+};
+use crate::support::{
+    Proxy, Server,
+    acl::set_user,
+    deployment::{Cluster, Deployment, wait_for},
+    process::free_port,
+    timing::{LIMIT, MS},
+};
+
+/// A key on server 0, in the slot that tests migrate.
+const KEY: &str = "{quorumlock:}account";
+
+mod guide {
+    include!("../../redis/fenced/guide.rs");
+
+    pub(super) async fn withdraw_ten(locker: &Locker, redis: &FenceConnection) -> bool {
+        pay(locker, redis).await.unwrap()
+    }
+}
+
+fn connect(url: &str) -> FenceConnection {
+    FenceConnection::new(url).unwrap().timeout(LIMIT)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_name_reaches_its_master() {
+    let cluster = Cluster::manual(3);
+    let fred = Builder::from_config(Config::from_url(&cluster.url_of(0)).unwrap())
+        .with_connection_config(|config| {
+            config.max_command_attempts = 1;
+            config.max_redirections = 0;
+        })
+        .build()
+        .unwrap();
+    fred.init().await.unwrap();
+    let documented = "on >pw ~* -@all +evalsha +eval +type +get +set +hget +hset +cluster|nodes";
+    for server in cluster.servers() {
+        set_user(server, "data", &documented.split(' ').collect::<Vec<_>>());
+    }
+    let redis = connect(&cluster.url().replace("://", "://data:pw@"));
+
+    for account in accounts() {
+        let fence = Fence::of(&account);
+        fence.set(&fred, &account, &account, TOKEN).await.unwrap();
+        assert_eq!(fence.get(&redis, &account, TOKEN).await.unwrap(), Some(account.into_bytes()));
+    }
+    assert!(cluster.servers()[..3].iter().all(|master| !master.keys().is_empty()));
+
+    let locker = Locker::builder().urls(&cluster.url()).new_fleet().connect().await.unwrap();
+    Fence::of("account:7").set(&redis, "account:7", "15", TOKEN).await.unwrap();
+    assert!(guide::withdraw_ten(&locker, &redis).await);
+    assert!(!guide::withdraw_ten(&locker, &redis).await);
+
+    let error = write_error(&connect(&cluster.servers()[1].url()), KEY).await;
+    assert!(error.contains("use a redis-cluster:// URL"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn script_whose_error_imitates_a_refusal_runs_once() {
+    let cluster = Cluster::form(vec![Cluster::node(&[])], 1);
+    let server = &cluster.servers()[0];
+    let redis = connect(&cluster.url_of(0));
+
+    for message in [
+        format!("ASK 1 {}", server.addr()),
+        format!("MOVED 1 {}", server.addr()),
+        "TRYAGAIN Multiple keys request during rehashing of slot".to_owned(),
+        "NOSCRIPT No matching script. Please use EVAL.".to_owned(),
+    ] {
+        for failure in [
+            "return redis.error_reply(ARGV[1])",
+            "return {err = ARGV[1]}",
+            "return {{err = ARGV[1]}}",
+            "error({err = ARGV[1]})",
+            "error(ARGV[1], 0)",
+        ] {
+            // Fails on its first run only, so that a second run ends the call.
+            let lua = format!("if redis.call('INCR', KEYS[1]) == 1 then {failure} end");
+            let script = FencedScript::new(&lua);
+            server.command(&["SCRIPT", "LOAD", script.text()]);
+            server.del("a");
+
+            let result =
+                Fence::of("a").run(&redis, &script, &["a"], &[message.as_bytes()], TOKEN).await;
+            assert!(result.is_err(), "{failure} with {message}");
+            assert_eq!(server.get("a").as_deref(), Some("1"), "{failure} with {message}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn calls_wait_for_each_stage_of_a_migration() -> Result<(), Box<dyn Error>> {
+    let cluster = Cluster::manual(3);
+    let source = &cluster.servers()[0];
+    let workload = Workload::start(&cluster.url());
+    let redis = connect(&cluster.url());
+    let impatient = redis.clone().timeout(MS(500));
+    let fence = Fence::of(KEY);
+
+    let migration = cluster.begin_migration();
+    migration.move_only(&[fence.key()]);
+    while !write_error(&impatient, KEY).await.contains("its slot is migrating") {}
+    migration.move_keys();
+    while !write_error(&impatient, KEY).await.contains("its slot is migrating") {}
+
+    let read = tokio::spawn(async move { fence.get(&redis, KEY, TOKEN).await });
+    workload.wait_for_error();
+    assert!(!read.is_finished());
+    migration.finish();
+
+    assert_eq!(read.await??, Some(KEY.into()));
+    assert!(!source.keys().iter().any(|key| key.contains(KEY)));
+    workload.finish(cluster.servers()).await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn calls_recover_from_a_manual_failover() {
+    fail_over_by_hand(Cluster::manual(3)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn calls_recover_from_a_killed_master() {
+    lose_master(Cluster::start(), Server::kill).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn calls_recover_from_a_silent_master() {
+    lose_master(Cluster::start(), Server::freeze).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn new_client_reaches_the_other_masters_while_any_one_is_down() {
+    let cluster = Cluster::manual(3);
+    let writer = connect(&cluster.url());
+    for account in accounts() {
+        Fence::of(&account).set(&writer, &account, "x", TOKEN).await.unwrap();
+    }
+
+    let masters = &cluster.servers()[..3];
+    for (down, up) in [(0, 1), (1, 2), (2, 0)] {
+        let keys = masters[up].keys();
+        let account = accounts().find(|account| keys.contains(account)).unwrap();
+        masters[down].freeze();
+        let redis = connect(&cluster.url_of(up));
+        let result = Fence::of(&account).claim(&redis, TOKEN).await;
+        masters[down].thaw();
+        cluster.settle();
+        result.unwrap_or_else(|error| panic!("without master {down}: {error:?}"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn foreign_cluster_at_a_dead_masters_address_is_not_written_to() {
+    // With a different bus port, our nodes cannot detect the new ID and keep listing the address.
+    let node = Cluster::node(&["--cluster-port", &free_port().to_string()]);
+    let ours = Cluster::manual(3);
+    let foreign = Cluster::form(vec![node], 1);
+    let foreign = &foreign.servers()[0];
+    ours.servers()[0].kill();
+    foreign.restart_on(ours.servers()[0].port());
+
+    let error = write_error(&connect(&ours.url_of(1)), KEY).await;
+    assert!(error.contains("not a known member"), "{error}");
+    assert_eq!(foreign.info("commandstats").get("cmdstat_evalsha"), None);
+}
+
+/// Makes all nodes announce a proxy as the address of server 0.
+fn announce_proxy(cluster: &Cluster) -> Proxy {
+    let proxy = Proxy::start(cluster.servers()[0].port());
+    cluster.servers()[0].ok(&["CONFIG", "SET", "cluster-announce-port", &proxy.port().to_string()]);
+    for server in cluster.servers() {
+        wait_for("the announced port", || {
+            server.command(&["CLUSTER", "NODES"]).into_text().unwrap().contains(&proxy.addr())
+        });
+    }
+    proxy
+}
+
+fn three_masters() -> Cluster {
+    Cluster::form((0..3).map(|_| Cluster::node(&[])).collect(), 3)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn call_is_not_repeated_after_a_lost_reply() {
+    let cluster = three_masters();
+    let proxy = announce_proxy(&cluster);
+    lose_reply(&connect(&cluster.url_of(1)), &cluster.servers()[0], &proxy, KEY).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn request_that_arrives_after_its_connection_closed_runs_once() {
+    let cluster = three_masters();
+    let proxy = announce_proxy(&cluster);
+    let workload = Workload::start(&cluster.url_of(1));
+
+    proxy.hold_requests();
+    wait_for("a delayed request", || proxy.held_bytes() > 0);
+    proxy.orphan();
+    proxy.pass();
+    workload.wait_for_success();
+    proxy.release_orphans();
+    wait_for("the late reply", || proxy.swallowed_bytes() > 0);
+    workload.finish(cluster.servers()).await;
+}

@@ -31,7 +31,7 @@ const ACCOUNTS: &str = "
 const LIMIT_IDLE_TIME: &str = "SET LOCAL idle_in_transaction_session_timeout = '2s'";
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
+pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let mut first_db = open_database().await?;
     let mut second_db = open_database().await?;
     first_db.batch_execute(MIGRATION).await?;

@@ -59,7 +59,7 @@ fn log(started: Instant, message: &str) {
 
 // Tokio's paused clock advances only when all tasks are idle, which makes the run deterministic.
 #[tokio::main(flavor = "current_thread", start_paused = true)]
-async fn main() -> Result<(), Box<dyn Error>> {
+pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let started = Instant::now();
     let cluster = SimCluster::new(5);
 

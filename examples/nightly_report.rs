@@ -36,7 +36,7 @@ async fn replica(name: &str, locker: Locker, late: u64) -> Result<Vec<u32>, Box<
 }
 
 #[tokio::main(flavor = "current_thread", start_paused = true)]
-async fn main() -> Result<(), Box<dyn Error>> {
+pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let cluster = SimCluster::new(3);
     let connect = || Locker::builder().sim(&cluster).connect();
     let (a, b, c) = tokio::try_join!(connect(), connect(), connect())?;

@@ -52,6 +52,8 @@ use tracing::Level;
 const TTL: Duration = Duration::from_secs(3);
 /// How long a request waits for the lock. It exceeds the TTL, so requests outlast a crashed holder.
 const REQUEST_WAIT: Duration = Duration::from_secs(8);
+/// Bounds each step under a lock. A step that waits for a lost reply would keep its lock forever.
+const MAX_STEP: Duration = Duration::from_secs(10);
 const AUDIT_PERIOD: Duration = Duration::from_secs(5);
 /// How long all parts get to finish their work after a signal.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
@@ -101,7 +103,8 @@ pub(crate) async fn main() -> Outcome {
         .route("/ready", get(ready))
         .route("/metrics", get(async move || metrics.render()))
         .with_state(App {
-            locker: locker.with_options(LockOptions::new().wait_timeout(REQUEST_WAIT)),
+            locker: locker
+                .with_options(LockOptions::new().wait_timeout(REQUEST_WAIT).max_hold(MAX_STEP)),
             has_been_ready: Arc::default(),
             pool: pool.clone(),
             tasks: tasks.clone(),
@@ -287,40 +290,53 @@ async fn adjust(connection: &mut PgConnection, account: i64, change: i64) -> Res
 /// Sends receipts while this replica leads. If leadership is lost, `lead_until` cancels the closure
 /// and campaigns again.
 async fn relay_outbox(locker: Locker, pool: PgPool, stop: CancellationToken) -> Outcome {
-    let relay = async |term: &FencedGuard| {
+    let relay = async |term: &FencedGuard| -> Outcome {
         println!("became the leader with token {}", term.token());
         while !stop.is_cancelled() {
-            if let Err(error) = send_receipts(&pool, term.token()).await {
-                eprintln!("cannot send receipts: {error:?}");
+            let has_sent = timeout(MAX_STEP, send_receipt(&pool, term.token())).await??;
+            if !has_sent {
+                stop.run_until_cancelled(sleep(OUTBOX_POLL)).await;
             }
+        }
+        Ok(())
+    };
+    // After a failed step, the closure returns, so that another replica can lead.
+    while !stop.is_cancelled() {
+        let ended = locker.lead_until("outbox", DRAIN_TIMEOUT, stop.cancelled(), relay).await?;
+        if let Some(Err(error)) = ended {
+            eprintln!("cannot send receipts: {error:?}");
             stop.run_until_cancelled(sleep(OUTBOX_POLL)).await;
         }
-    };
-    locker.lead_until("outbox", DRAIN_TIMEOUT, stop.cancelled(), relay).await?;
+    }
     Ok(())
 }
 
-async fn send_receipts(pool: &PgPool, token: FencingToken) -> Result<(), CheckError> {
+/// Returns `false` if the outbox is empty. Each receipt has its own transaction, because sending a
+/// backlog in one would exceed the idle timeout, and roll back every time.
+async fn send_receipt(pool: &PgPool, token: FencingToken) -> Result<bool, CheckError> {
+    const TAKE: &str =
+        "DELETE FROM outbox WHERE transfer = (SELECT min(transfer) FROM outbox) RETURNING transfer";
     let mut transaction = pool.begin().await?;
     // Tokens of different locks are not comparable, so each lock has its own fence.
     check(&mut transaction, "outbox", token).await?;
-    let transfers: Vec<i64> = sqlx::query_scalar("DELETE FROM outbox RETURNING transfer")
-        .fetch_all(&mut *transaction)
-        .await?;
-    // Delivery is at least once: after a crash before the commit, the next leader resends these.
-    for id in transfers {
+    let transfer: Option<i64> = sqlx::query_scalar(TAKE).fetch_optional(&mut *transaction).await?;
+
+    // Delivery is at least once: after a crash before the commit, the next leader resends it.
+    if let Some(id) = transfer {
         println!("receipt for transfer {id}");
     }
-    Ok(transaction.commit().await?)
+    transaction.commit().await?;
+    Ok(transfer.is_some())
 }
 
 async fn schedule_audits(locker: Locker, pool: PgPool, stop: CancellationToken) -> Outcome {
+    let locker = locker.with_options(LockOptions::new().max_hold(MAX_STEP));
     let schedule = Schedule::every(AUDIT_PERIOD);
     let job = async |_: &FencedGuard, at| audit(&pool, at).await;
     Ok(locker.schedule_until("audit", schedule, stop.cancelled(), job).await?)
 }
 
-/// The scheduled job. A crash can repeat a run, so the scheduled time is its idempotency key.
+/// The scheduled job. It only records the total, so an extra run is harmless.
 async fn audit(pool: &PgPool, scheduled: SystemTime) -> Outcome {
     const RECORD: &str = "INSERT INTO audits SELECT to_timestamp($1), sum(balance) FROM accounts
         ON CONFLICT DO NOTHING";

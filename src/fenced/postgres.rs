@@ -1,26 +1,6 @@
 //! Checks fencing tokens inside PostgreSQL transactions.
 //!
-//! ```no_run
-//! use quorumlock::{
-//!     FencingToken,
-//!     fenced::postgres::{CheckError, check, tokio_postgres::Client},
-//! };
-//!
-//! async fn withdraw(db: &mut Client, amount: i64, token: FencingToken) -> Result<bool, CheckError> {
-//!     let tx = db.transaction().await?;
-//!     tx.batch_execute("SET LOCAL idle_in_transaction_session_timeout = '5s'").await?;
-//!     // Check first: older holders cannot change what the transaction reads from here on.
-//!     check(&tx, "account:7", token).await?;
-//!
-//!     let balance: i64 = tx.query_one("SELECT balance FROM accounts WHERE id = 7", &[]).await?.get(0);
-//!     if balance < amount {
-//!         return Ok(false);
-//!     }
-//!     tx.execute("UPDATE accounts SET balance = $1 WHERE id = 7", &[&(balance - amount)]).await?;
-//!     tx.commit().await?;
-//!     Ok(true)
-//! }
-//! ```
+//! Call [`check`] first in each transaction, before any read. The [guide](crate::guide#fencing-writes) has an example.
 //!
 //! [`MIGRATION`] creates a table with one row per resource. [`check`] locks that row until the
 //! transaction ends, so a concurrent writer blocks in its own check and then sees the committed

@@ -13,6 +13,7 @@ mod process;
 mod run;
 mod admin;
 mod advice;
+mod migration;
 #[cfg(target_os = "linux")]
 mod output;
 mod settings;

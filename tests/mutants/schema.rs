@@ -28,6 +28,7 @@ impl<'a> Mutation<'a> {
             nearby.any(|other| !script_assemblers(other).is_empty())
         } else {
             !source.path.starts_with("src/bin")
+                && !source.path.starts_with("examples")
                 && !adapters::contains(source)
                 && enclosing(&site).is_some_and(|(_, body)| {
                     body.start <= site.range.start && site.range.end <= body.end

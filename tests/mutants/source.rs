@@ -49,6 +49,7 @@ pub(crate) fn sources(root: &Path) -> Vec<Source> {
     let crates = adapters.chain([root.to_owned()]);
     let mut sources: Vec<Source> = crates
         .flat_map(|path| files_under(&path.join("src")))
+        .chain(files_under(&root.join("examples")))
         .filter(|path| {
             path.extension().is_some_and(|kind| kind == "rs" || kind == "lua" || kind == "sql")
         })

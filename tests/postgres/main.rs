@@ -14,6 +14,8 @@ mod races;
 mod docs;
 mod recipes;
 mod withdrawals;
+mod billing;
+mod example;
 mod backend;
 #[cfg(feature = "sqlx")]
 mod sqlx_checks;

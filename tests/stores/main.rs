@@ -40,5 +40,7 @@ mod sqlite;
 mod mysql;
 #[cfg(all(feature = "cli", feature = "mysql", feature = "sqlite"))]
 mod cli;
+#[cfg(all(feature = "mysql", feature = "sqlite"))]
+mod withdrawals;
 
 use test_support::{self as support, logs};

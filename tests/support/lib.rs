@@ -31,6 +31,7 @@ pub mod futures;
 pub mod blocked;
 pub mod seeds;
 pub mod logs;
+pub mod manual;
 pub mod certificates;
 pub mod admit;
 pub mod own_releases;

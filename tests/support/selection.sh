@@ -7,7 +7,7 @@
 tests_that_need() {
     case $1 in
         redis)
-            echo redis cli failover hosted postgres/web_service:: \
+            echo redis cli failover hosted postgres/{web_service,example}:: \
                 conformance/{single_node::,evicting::,quorum::,sentinel::,cluster::,lazy_redis} \
                 etcd/{tokens_fence_memory_postgres_and_redis,non_etcd_servers_are_named}
             ;;

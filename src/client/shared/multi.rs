@@ -198,6 +198,11 @@ impl Locker {
     ///
     /// Ordering, limits and the timeout are the same as for [`acquire_all`](Self::acquire_all).
     ///
+    /// **Make the writes in one transaction**, which first checks each token in the order of
+    /// [`guards`](AllGuard::guards). With separate writes, a holder that is paused in between leaves only
+    /// some of them applied. A [`FencedScript`](crate::fenced::redis::FencedScript) checks a single fence,
+    /// so on Redis, use one lock for all data that changes together.
+    ///
     /// # Errors
     ///
     /// See [`acquire_all`](Self::acquire_all).
@@ -205,24 +210,6 @@ impl Locker {
     /// # Cancel safety
     ///
     /// See [`acquire_all`](Self::acquire_all).
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let locker = quorumlock::Locker::open("memory://").await?;
-    /// use quorumlock::fenced::memory::Resources;
-    ///
-    /// let balances = Resources::<i64>::new();
-    /// let both = locker.acquire_all_fenced(["account:7", "account:9"]).await?;
-    /// for (guard, change) in both.guards().iter().zip([-100, 100]) {
-    ///     balances.write(guard.resource(), guard.token(), |balance| *balance += change)?;
-    /// }
-    /// both.release().await?;
-    /// # Ok(())
-    /// # }
-    /// ```
     pub async fn acquire_all_fenced<N: AsRef<str>>(
         &self,
         names: impl IntoIterator<Item = N>,

@@ -1,46 +1,8 @@
-//! Job records, and the guide's exactly-once job.
+//! Job records.
 
 use quorumlock::Schedule;
-use tokio::sync::mpsc;
 
 use super::*;
-
-include!("billing.rs");
-
-#[tokio::test]
-#[ignore = "slow"]
-async fn documented_job_takes_effect_once_although_its_process_crashes() {
-    assert!(include_str!("../../../docs/jobs.md").contains(include_str!("billing.rs")));
-    let server = Postgres::start();
-    let mut db = server.migrated().await;
-    server.sql("CREATE TABLE billing_runs (scheduled_at timestamptz PRIMARY KEY); CREATE TABLE accounts AS SELECT 100 AS balance");
-    let mut runs: Vec<(SystemTime, FencingToken)> = Vec::new();
-    // Keeps the ports reserved while the disconnected clients retry.
-    let mut crashed: Vec<Proxy> = Vec::new();
-    // Each replica disappears after its commit and before its completion record, until one repeats an occurrence.
-    while !runs.windows(2).any(|pair| pair[0].0 == pair[1].0) {
-        assert!(runs.len() < 5, "{runs:?}");
-        let proxy = Proxy::start(server.port());
-        let locker: Locker = connect(proxy.port()).await.with_options(ttl(1));
-        let (sender, mut committed) = mpsc::unbounded_channel::<(SystemTime, FencingToken)>();
-        let job = async |guard: &FencedGuard, at: SystemTime| {
-            bill(&mut server.connect().await, at, guard.token()).await.unwrap();
-            proxy.cut();
-            sender.send((at, guard.token()))
-        };
-        tokio::select! {
-            run = committed.recv() => runs.extend(run),
-            result = locker.schedule("billing", Schedule::every(3 * SECOND), job) => panic!("{result:?}"),
-        }
-        crashed.push(proxy);
-    }
-    bill(&mut db, SystemTime::now(), runs[0].1).await.unwrap_err();
-    assert_eq!(
-        server.sql("SELECT balance + 10 * (SELECT count(*) FROM billing_runs) FROM accounts"),
-        "100"
-    );
-    assert_ne!(server.sql("TABLE accounts"), "100");
-}
 
 #[tokio::test]
 async fn job_starts_only_under_its_lock_but_is_recorded_after_losing_it() {

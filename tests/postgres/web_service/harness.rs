@@ -16,7 +16,8 @@ use tokio::{
 use tokio_postgres::Client;
 
 use crate::support::{
-    postgres::Postgres,
+    Proxy,
+    postgres::{Postgres, url_of},
     process::{free_port, mortal_command, server_binary, spawn},
 };
 
@@ -90,12 +91,23 @@ impl Deployment {
 
     /// Starts a replica whose PostgreSQL `application_name` is its port.
     pub(super) fn start_replica(&self, port: u16) -> Process {
+        self.start_replica_with(port, &self.postgres.url())
+    }
+
+    /// Starts a replica that reaches the database through a proxy.
+    pub(super) fn start_replica_behind_proxy(&self, port: u16) -> (Process, Proxy) {
+        let proxy = Proxy::start(self.postgres.port());
+        let url = format!("{}?sslmode=disable", url_of(proxy.port()));
+        (self.start_replica_with(port, &url), proxy)
+    }
+
+    fn start_replica_with(&self, port: u16, database_url: &str) -> Process {
         let mut command = mortal_command(env::current_exe().unwrap());
         command
             .args(["--exact", "web_service::harness::replica", "--nocapture"])
             .env(REPLICA_VARIABLE, "1")
             .env("LOCK_URL", &self.lock_url)
-            .env("DATABASE_URL", format!("{}&application_name={port}", self.postgres.url()))
+            .env("DATABASE_URL", format!("{database_url}&application_name={port}"))
             .env("LISTEN", format!("127.0.0.1:{port}"))
             .stdout(Stdio::null());
         Process(spawn(command))

@@ -1,6 +1,7 @@
 //! Runs `examples/web_service.rs` as real processes.
 
 mod harness;
+mod lost_replies;
 mod sigterm;
 
 use std::{

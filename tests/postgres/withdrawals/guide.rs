@@ -1,5 +1,7 @@
+use std::time::Duration;
+
 use quorumlock::{
-    FencedGuard, Locker, RunError,
+    FencedGuard, LockOptions, Locker, RunError,
     fenced::postgres::{CheckError, check, tokio_postgres::{self, Client}},
 };
 
@@ -14,6 +16,8 @@ enum PayError {
 }
 
 async fn pay(locker: &Locker, db: &mut Client) -> Result<bool, PayError> {
+    // If the database's reply is lost, the work is cancelled instead of keeping the lock forever.
+    let locker = locker.with_options(LockOptions::new().max_hold(Duration::from_secs(10)));
     locker.run("account:7", async |guard| withdraw(guard, db, 10).await).await
 }
 

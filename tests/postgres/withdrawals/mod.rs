@@ -1,9 +1,15 @@
 //! The manual's two withdrawals, in every interleaving of two holders.
 
-use tokio::sync::Mutex;
+#[cfg(feature = "sqlx")]
+mod with_sqlx;
+
+use std::future::pending;
+
+use tokio::sync::{Mutex, Notify};
 use tokio_postgres::NoTls;
 
 use crate::{
+    billing,
     docs::sql,
     support::{
         interleave::{self, Account, INITIAL_BALANCE, Protocol, Turnstile},
@@ -12,6 +18,9 @@ use crate::{
 };
 
 include!("guide.rs");
+
+/// The commands of a withdrawal up to its read: `BEGIN`, the timeout, the check and `SELECT`.
+const UNTIL_THE_READ: usize = 4;
 
 struct PostgresAccount<W> {
     _server: Postgres,
@@ -155,4 +164,64 @@ async fn fence_column_that_checks_only_writes_loses_an_update() {
     .await;
     // Both read, in either order, and Alice writes first.
     assert_eq!(interleave::lost_updates(&account).await, ["ABA", "BAA"]);
+}
+
+/// Loses the replies to one replica's `pay` in mid-transaction. Returns whether another can still pay.
+async fn pays_beside_a_lost_reply(
+    first_pay: impl AsyncFn(&Locker, &mut Client) -> Result<bool, PayError>,
+) -> bool {
+    let mut account = account(withdraw).await;
+    let locker = Locker::open("memory://").await.unwrap();
+    let (turnstile, client) = &account.holders[0];
+    let mut client = client.lock().await;
+
+    let has_paid = Notify::new();
+    let mut result = None;
+    let second_pay = async || {
+        result = Some(pay(&locker, &mut account.admin).await);
+        has_paid.notify_one();
+        // The connection stays open and silent.
+        pending::<()>().await;
+    };
+    tokio::select! {
+        _ = turnstile.interrupt_after(UNTIL_THE_READ, first_pay(&locker, &mut client), second_pay) => {}
+        () = has_paid.notified() => {}
+    }
+    result.unwrap().is_ok()
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn lost_reply_blocks_every_replica_unless_the_call_has_max_hold() {
+    let unbounded = async |locker: &Locker, db: &mut Client| {
+        locker.run("account:7", async |guard| withdraw(guard, db, 10).await).await
+    };
+    let results = tokio::join!(pays_beside_a_lost_reply(pay), pays_beside_a_lost_reply(unbounded));
+    assert_eq!(results, (true, false));
+}
+
+/// Runs `job` between the read and the write of a withdrawal of 10. Returns the balance minus all invoices.
+async fn net_balance_beside(job: impl AsyncFnOnce(&Client)) -> i64 {
+    let account = account(withdraw).await;
+    account.admin.batch_execute(billing::TABLES).await.unwrap();
+    let locker = Locker::open("memory://").await.unwrap();
+    let (turnstile, client) = &account.holders[0];
+    let mut client = client.lock().await;
+
+    let run_job = async || job(&account.admin).await;
+    let paid = turnstile.interrupt_after(UNTIL_THE_READ, pay(&locker, &mut client), run_job).await;
+    assert!(paid.unwrap());
+
+    let fees = "SELECT coalesce(sum(amount), 0)::bigint FROM invoices WHERE customer = 7";
+    account.balance().await - account.admin.query_one(fees, &[]).await.unwrap().get::<_, i64>(0)
+}
+
+#[tokio::test]
+async fn fee_beside_a_withdrawal_is_lost_unless_the_job_inserts_an_invoice() {
+    assert_eq!(net_balance_beside(billing::bill_now).await, 15 - 10 - 10);
+
+    let lower_balance = async |db: &Client| {
+        db.batch_execute("UPDATE accounts SET balance = balance - 10").await.unwrap();
+    };
+    assert_eq!(net_balance_beside(lower_balance).await, 15 - 10);
 }

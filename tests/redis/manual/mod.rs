@@ -1,3 +1,5 @@
 //! The scenarios that the manual describes.
 
+mod editor;
 mod kleppmann;
+mod transfer;

@@ -1,8 +1,13 @@
 //! The scenarios that the manual describes.
 
 mod assumptions;
-mod blocking_leader;
 mod cache;
 mod deployment;
+mod election;
+mod examples;
+mod leader;
 mod matrix;
+mod one_time_job;
+mod partitions;
 mod readme;
+mod standby;

@@ -97,3 +97,19 @@ async fn one_of_two_copies_runs_after_a_stall() {
         });
     assert_ne!(first.unwrap(), second.unwrap());
 }
+
+#[tokio::test(start_paused = true)]
+async fn worker_that_waits_in_resume_repeats_the_job() {
+    let locker = connect(&SimCluster::new(1)).await;
+    let mut queue = Vec::new();
+    enqueue(&locker, &mut queue).await.unwrap();
+
+    let waiting_worker = async {
+        sleep(SECOND).await;
+        let resumed = locker.resume(&queue[0].parse().unwrap()).await;
+        assert!(matches!(resumed, Err(ResumeError::Gone)), "{resumed:?}");
+        locker.try_run("export:42", async |_| export().await).await.unwrap().is_some()
+    };
+    let (original, has_repeated) = tokio::join!(work(&locker, &queue[0]), waiting_worker);
+    assert!(original.unwrap() && has_repeated);
+}

@@ -9,7 +9,7 @@ use quorumlock::{LockOptions, Locker, RunError, sim::SimCluster};
 use tokio::{task::JoinSet, time::sleep};
 
 use crate::{
-    fixture::connect,
+    fixture::{connect, connect_with},
     support::timing::{MS, SECOND},
 };
 
@@ -74,4 +74,21 @@ async fn held_lock_is_no_reason_to_go_on_without_it() {
     let _held = connect(&cluster).await.acquire("report").await.unwrap();
     assert!(report(&connect(&cluster).await).await.unwrap_err().is_contended());
     assert_eq!(BUILDS.get(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn quarantine_fails_callers_unless_they_go_on_without_the_lock() {
+    let cluster = SimCluster::new(1);
+    let locker = connect_with(&cluster, Locker::builder().existing_fleet()).await;
+    locker.wait_until_ready().await.unwrap();
+    cluster.crash(0);
+    cluster.restart(0);
+    sleep(SECOND).await;
+
+    let impatient = locker.with_options(LockOptions::new().wait_timeout(5 * SECOND));
+    let without_fallback = impatient.run("report", async |_| Ok::<_, RunError>(fill_cache().await));
+    let replicas = [locker];
+    let (result, ()) = tokio::join!(without_fallback, assert_all_succeed(&replicas));
+    result.unwrap_err();
+    assert!(BUILDS.get() > 1);
 }

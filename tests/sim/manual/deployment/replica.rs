@@ -1,4 +1,4 @@
-//! The program of the Guide's section on shutdown, with work that records its progress.
+//! A service that follows the Guide's rules for a shutdown, with work that records its progress.
 
 use std::{
     convert::Infallible,

@@ -1,0 +1,10 @@
+async fn consume(locker: &Locker, stop: impl Future) -> Result<(), LeadError> {
+    locker
+        .lead_partitions_until("orders", Partitions::new(12), stop, async |term, partition| {
+            while !term.is_stop_requested() {
+                consume_batch(partition, term.token()).await?;
+            }
+            Ok::<_, io::Error>(())
+        })
+        .await
+}

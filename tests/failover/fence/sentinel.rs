@@ -1,6 +1,7 @@
 //! Failovers under Sentinel.
 
 use quorumlock::{FenceConnection, fenced::redis::Fence};
+use tokio::time::timeout;
 
 use super::{TOKEN, fail_over_by_hand, lose_master, write_error};
 use crate::support::{
@@ -42,7 +43,9 @@ async fn write_to_a_deposed_master_is_not_acknowledged() {
 
     write_error(&redis, "a").await;
     assert_eq!(sentinels.servers()[0].get("a").as_deref(), Some("failed"));
-    fence.set(&redis, "a", "after", TOKEN).await.unwrap();
+    // Calls can fail until the sentinels have read the new master's ID.
+    let write = async { while fence.set(&redis, "a", "after", TOKEN).await.is_err() {} };
+    timeout(LIMIT, write).await.unwrap();
     assert_eq!(sentinels.master_server().get("a").as_deref(), Some("after"));
 
     sentinels.sentinels()[1..].iter().for_each(Server::kill);

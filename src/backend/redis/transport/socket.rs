@@ -22,6 +22,9 @@ use crate::types::NodeFailure;
 /// fred allocates eight buffers of this size.
 const NOTIFICATION_BUFFER: usize = 128;
 
+/// A firewall or load balancer may drop a connection that is idle for longer, without notice.
+pub(super) const MAX_IDLE: Duration = Duration::from_secs(60);
+
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -26,7 +26,7 @@ mod recent;
 mod tests;
 
 use self::{
-    peers::{Peers, Scope},
+    peers::{ClusterView, Peers, Scope},
     query::{PeerConnection, Querier},
     recent::{RecentRounds, RoundStart},
 };
@@ -103,6 +103,7 @@ impl Shared {
 
     async fn query(self: Arc<Self>, address: Server, round: u64) {
         let idle = self.state().idle.get_mut(&address).and_then(Vec::pop);
+        let idle = idle.filter(PeerConnection::is_recent);
         let addresses = || self.state().peers.addresses(&address);
         let reply = self.querier.query(&address, addresses, idle).await;
 
@@ -177,27 +178,13 @@ impl Discovery {
     }
 
     pub(super) fn addresses(&self, master: &Master) -> Vec<Server> {
-        self.addresses_of(&master.address)
+        self.shared.state().peers.addresses(&master.address)
     }
 
-    pub(super) fn addresses_of(&self, peer: &Server) -> Vec<Server> {
-        self.shared.state().peers.addresses(peer)
-    }
-
-    /// Returns a Cluster node that has just replied, and is not cut off from the majority.
-    pub(super) async fn healthy_member(&self) -> Result<Server, NodeFailure> {
-        let member = self.round(|peers, round| peers.healthy_member(round)).await;
-        member.map_err(|cause| unreachable(&cause))
-    }
-
-    /// Checks that the server at `address`, which has this node ID, belongs to the Cluster.
-    pub(super) async fn verify_member(
-        &self,
-        address: &Server,
-        id: &str,
-    ) -> Result<(), NodeFailure> {
-        let listed = self.round(|peers, _| peers.is_member(id).then_some(())).await;
-        listed.map_err(|_| unreachable(&format!("{address} is not a known member of this Cluster")))
+    /// Returns the view of a Cluster node that has just replied, and that can route a call.
+    pub(super) async fn cluster_view(&self) -> Result<ClusterView, NodeFailure> {
+        let view = self.round(Peers::cluster_view).await;
+        view.map_err(|cause| unreachable(&format!("found no usable node: {cause}")))
     }
 
     /// How long the sentinels wait before they consider the master down. `None` in a Cluster.

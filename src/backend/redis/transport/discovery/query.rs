@@ -21,7 +21,7 @@ use crate::{
         transport::{
             connector::Connector,
             reply::unreachable,
-            socket::{Purpose, Socket, UNBOUNDED, request, while_open},
+            socket::{MAX_IDLE, Purpose, Socket, UNBOUNDED, request, while_open},
         },
     },
     types::{ErrorCode, GenericError, NodeFailure},
@@ -38,6 +38,13 @@ pub(super) struct Querier {
 pub(super) struct PeerConnection {
     socket: Socket,
     roster: Option<Roster>,
+    last_used: Instant,
+}
+
+impl PeerConnection {
+    pub(super) fn is_recent(&self) -> bool {
+        self.last_used.elapsed() < MAX_IDLE
+    }
 }
 
 /// A sentinel's ID and its list of other sentinels, which change rarely.
@@ -63,7 +70,8 @@ impl Querier {
                 }
             }
             let socket = Box::pin(self.connector.open(&addresses(), Purpose::Discovery)).await?;
-            self.query_over(PeerConnection { socket, roster: None }, address).await
+            let connection = PeerConnection { socket, roster: None, last_used: Instant::now() };
+            self.query_over(connection, address).await
         };
 
         timeout(self.timeout, query).await.unwrap_or_else(|_| {
@@ -78,7 +86,8 @@ impl Querier {
         mut connection: PeerConnection,
         address: &Server,
     ) -> Result<(PeerConnection, Report), NodeFailure> {
-        let PeerConnection { socket: Socket { client, task }, roster } = &mut connection;
+        let PeerConnection { socket: Socket { client, task }, roster, last_used } = &mut connection;
+        *last_used = Instant::now();
         let report = async {
             if let ServerConfig::Sentinel { service_name, .. } = self.connector.servers() {
                 return query_sentinel(client, service_name, roster)

@@ -1,6 +1,6 @@
 //! One connection for fenced calls. It is never reopened, so fred cannot resend a call.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use fred::{
     clients::Client,
@@ -13,24 +13,21 @@ use futures::{
 };
 use tokio::time::{Instant, timeout};
 
+use super::health::Health;
 use crate::{
     backend::redis::{
         protocol::{script::of_script, server_info::run_id},
         transport::{
             RedisNode,
             discovery::{Discovery, Master, own_node_id},
-            reply::{CLOSED, failed_call, timed_out},
+            reply::{CLOSED, failed_call, timed_out, unreachable},
             socket::{Purpose, Socket, UNBOUNDED, request, while_open},
         },
     },
     fenced::redis::call::{Call, Reply},
-    runtime::{Mutex, due_after},
+    runtime::Mutex,
     types::{ErrorCode, NodeFailure},
 };
-
-/// A firewall or load balancer may drop a connection that is idle for longer, without notice. The
-/// next call on it would fail with an unknown outcome.
-const MAX_IDLE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Target {
@@ -45,9 +42,7 @@ pub(super) struct Link {
     /// Owns fred's task, and resolves when the connection has closed.
     closed: Shared<BoxFuture<'static, ()>>,
     sentinels: Option<Sentinels>,
-    /// New calls use the link until then. A call lowers this to its deadline, and a reply raises it, so
-    /// a silent server is left even if its calls are cancelled. `None` once the link is retired.
-    usable_until: Mutex<Option<Instant>>,
+    health: Mutex<Health>,
 }
 
 /// The sentinels, and the master that they reported for this link.
@@ -83,15 +78,18 @@ impl Link {
         discovery: &Discovery,
         target: Target,
     ) -> Result<Self, NodeFailure> {
-        let address = match target {
-            Target::Entry => discovery.healthy_member().await?,
-            Target::Owner(address) => address,
+        let view = discovery.cluster_view().await?;
+        let addresses = match &target {
+            Target::Entry => vec![view.sender.clone()],
+            Target::Owner(address) => view.addresses(address),
         };
-        let mut socket =
-            node.connector.open(&discovery.addresses_of(&address), Purpose::Data).await?;
+        let mut socket = node.connector.open(&addresses, Purpose::Data).await?;
 
         let nodes = read_text(&mut socket, "CLUSTER", "NODES").await?;
-        discovery.verify_member(&address, own_node_id(&nodes).unwrap_or_default()).await?;
+        if !own_node_id(&nodes).is_some_and(|id| view.lists(id)) {
+            let address = addresses.first().unwrap_or(&view.sender);
+            return Err(unreachable(&format!("{address} is not a known member of this Cluster")));
+        }
         Ok(Self::new(socket, None))
     }
 
@@ -112,7 +110,7 @@ impl Link {
             client: socket.client,
             closed: socket.task.map(drop).boxed().shared(),
             sentinels,
-            usable_until: Mutex::new(Some(due_after(MAX_IDLE))),
+            health: Mutex::new(Health::new(Instant::now())),
         }
     }
 
@@ -122,8 +120,7 @@ impl Link {
     }
 
     pub(super) fn is_usable(&self) -> bool {
-        let is_current = self.usable_until.lock().is_some_and(|until| Instant::now() < until);
-        is_current && self.closed.clone().now_or_never().is_none()
+        self.health.lock().is_usable(Instant::now()) && self.closed.clone().now_or_never().is_none()
     }
 
     /// Sends `call` once. The caller enforces `deadline`. After an error, the call may have run.
@@ -132,18 +129,14 @@ impl Link {
         call: &Call<'_>,
         deadline: Instant,
     ) -> Result<Reply, NodeFailure> {
-        if let Some(until) = self.usable_until.lock().as_mut() {
-            *until = deadline.min(*until);
-        }
-
+        self.health.lock().sent(deadline);
         let reply = self.confirmed_reply(call).await;
 
-        let mut usable_until = self.usable_until.lock();
-        let is_healthy = reply.as_ref().is_ok_and(|reply| !needs_new_connection(reply));
-        if !is_healthy {
-            *usable_until = None;
-        } else if let Some(until) = usable_until.as_mut() {
-            *until = due_after(MAX_IDLE);
+        match &reply {
+            Ok(reply) if !needs_new_connection(reply) => {
+                self.health.lock().replied(deadline, Instant::now());
+            }
+            Ok(_) | Err(_) => self.health.lock().retire(),
         }
         reply
     }

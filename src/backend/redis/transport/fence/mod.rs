@@ -1,11 +1,12 @@
 //! The connection that carries the calls of a [`Fence`](crate::fenced::redis::Fence).
 //!
 //! 1. [`router`] chooses the link for a call, and follows a Cluster's redirections.
-//! 2. [`link`] sends the call, and decides whether its connection can serve another one.
+//! 2. [`link`] sends the call, and [`health`] decides whether its connection can serve another one.
 //!
 //! A call is sent again only after a [`Reply::Refused`](crate::fenced::redis::call::Reply), which
 //! proves that it did not run.
 
+mod health;
 mod link;
 mod router;
 
@@ -51,16 +52,19 @@ const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// call that may have run.
 ///
 /// Create one per process and clone it. Clones share their connections, which close when the last
-/// clone is dropped. Calls need a tokio runtime.
+/// clone is dropped. Calls need a tokio runtime, which should outlive the connection.
 ///
 /// # Limits
 ///
 /// - A call that fails with [`WriteError::Redis`](crate::fenced::redis::WriteError::Redis) may have
 ///   run, or may still run later, even after the same holder's next call. Stop using that token.
-/// - A failover can lose recent writes and fences, because replication is asynchronous.
+/// - A failover can lose recent writes and fences, because replication is asynchronous. `SENTINEL FAILOVER`
+///   also loses the writes of about a second, until a quorum of sentinels reports the new master.
 /// - Under Sentinel, a quorum of sentinels must confirm the master after each call. That takes a
 ///   second round trip, and calls fail while no quorum replies.
-/// - While a Cluster slot migrates, a call waits until all its keys are on one master that owns the slot.
+/// - While a Cluster slot migrates, a call with a key that has moved or does not exist waits until the
+///   whole slot has moved, or fails at its timeout.
+/// - The addresses in the URL are trusted. If one can pass to another deployment, data can be written there.
 ///
 /// # Examples
 ///
@@ -132,6 +136,7 @@ impl FenceConnection {
     /// [`LockerBuilder::credentials`](crate::LockerBuilder::credentials) does.
     ///
     /// If the server starts to deny the user, that call fails, and the next one logs in again.
+    /// With the default [`timeout`](Self::timeout), `fetch` has 2 s. A slower one keeps running, to fill its cache.
     #[must_use]
     pub fn credentials<F, E>(self, fetch: impl Fn(String) -> F + Send + Sync + 'static) -> Self
     where

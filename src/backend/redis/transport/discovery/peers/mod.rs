@@ -14,6 +14,7 @@
 //! - A foreign sentinel at a reused address counts towards the majority if it also reports the same
 //!   master address and epoch.
 
+mod cluster_view;
 mod selection;
 
 use std::{
@@ -24,6 +25,7 @@ use std::{
 use fred::types::config::Server;
 use tokio::time::Instant;
 
+pub(crate) use self::cluster_view::ClusterView;
 pub(super) use self::selection::{REFRESH, Scope};
 use super::{
     report::{Master, Report, Topology},
@@ -271,21 +273,6 @@ impl Peers {
             Some((address, _)) => Master { address: address.clone(), ..master },
             None => master,
         }
-    }
-
-    /// Returns a Cluster node that has replied in this round, and reaches a majority of the masters.
-    pub(super) fn healthy_member(&self, round: u64) -> Option<Server> {
-        for (address, peer) in &self.by_address {
-            let topology = self.member_report(peer).and_then(|report| report.cluster.as_ref());
-            if peer.replied_round >= round && topology.is_some_and(|view| view.reaches_majority) {
-                return Some(address.clone());
-            }
-        }
-        None
-    }
-
-    pub(super) fn is_member(&self, id: &str) -> bool {
-        self.members.contains(id)
     }
 
     /// Returns the address, followed by the fallback that a member lists for it. A seed has none,

@@ -219,21 +219,49 @@ fn late_replies_do_not_confirm_a_later_round() {
     assert!(peers.decide(earlier, 0).is_some() && peers.decide(later, 0).is_none());
 }
 
+/// Runs a round in which only these peers reply, and returns the port at which fenced calls start.
+fn entry(peers: &mut Peers, replies: impl IntoIterator<Item = (u16, Report)>) -> Option<u16> {
+    let round = peers.begin_round();
+    for (port, report) in replies {
+        peers.record(&at(port), round, Ok(report));
+    }
+    peers.cluster_view(round).map(|view| view.sender.port)
+}
+
 #[test]
-fn healthy_member_has_just_replied_and_reaches_a_majority() {
+fn fenced_calls_start_at_a_node_that_has_just_replied_and_reaches_a_majority() {
     let cut_off = THREE_SHARDS
         .replace("two master", "two master,fail?")
         .replace("h:3@0 master", "h:3@0 master,fail");
     let mut peers = seeded_with(vec![at(1)]);
-    let first = peers.begin_round();
-    let (_, report) = cluster(&cut_off, 1);
-    peers.record(&at(1), first, Ok(report));
-    assert_eq!(peers.healthy_member(first), None);
+    assert_eq!(entry(&mut peers, [cluster(&cut_off, 1)]), None);
+    assert_eq!(entry(&mut peers, [cluster(&cut_off, 1), cluster(THREE_SHARDS, 2)]), Some(2));
+    assert_eq!(entry(&mut peers, []), None);
 
-    let (_, report) = cluster(THREE_SHARDS, 2);
-    peers.record(&at(2), first, Ok(report));
-    assert_eq!(peers.healthy_member(first), Some(at(2)));
+    fail(&mut peers, 1);
+    assert_eq!(entry(&mut peers, [cluster(THREE_SHARDS, 3)]), Some(3));
+}
 
-    let second = peers.begin_round();
-    assert_eq!(peers.healthy_member(second), None);
+#[test]
+fn fenced_calls_avoid_a_foreign_cluster_at_one_of_three_seeds() {
+    let foreign = || cluster("x1 h:1@0 master - 0 0 1 connected 0-9\n", 1);
+    let mut peers = seeded_with([1, 2, 3].map(at).into());
+    assert_eq!(entry(&mut peers, [foreign()]), None);
+    assert_eq!(entry(&mut peers, [foreign(), cluster(THREE_SHARDS, 2)]), None);
+    assert_eq!(entry(&mut peers, [foreign(), cluster(THREE_SHARDS, 3)]), Some(3));
+    assert_eq!(entry(&mut peers, [foreign()]), None);
+}
+
+#[test]
+fn redirection_to_either_address_of_a_node_tries_both() {
+    let mut peers = seeded_with(vec![at(1)]);
+    let round = peers.begin_round();
+    peers.record(&at(1), round, Ok(cluster(THREE_SHARDS, 1).1));
+    let view = peers.cluster_view(round).unwrap();
+
+    let both = [at(2), Server::new("two", 2)];
+    for address in &both {
+        assert_eq!(view.addresses(address), both);
+    }
+    assert_eq!(view.addresses(&at(3)), [at(3)]);
 }

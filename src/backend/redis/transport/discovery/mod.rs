@@ -184,7 +184,11 @@ impl Discovery {
     /// Returns the view of a Cluster node that has just replied, and that can route a call.
     pub(super) async fn cluster_view(&self) -> Result<ClusterView, NodeFailure> {
         let view = self.round(Peers::cluster_view).await;
-        view.map_err(|cause| unreachable(&format!("found no usable node: {cause}")))
+        view.map_err(|cause| {
+            unreachable(&format!(
+                "no usable node replied, or the seeds belong to different Clusters: {cause}"
+            ))
+        })
     }
 
     /// How long the sentinels wait before they consider the master down. `None` in a Cluster.

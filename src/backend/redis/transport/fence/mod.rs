@@ -65,6 +65,7 @@ const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// - While a Cluster slot migrates, a call with a key that has moved or does not exist waits until the
 ///   whole slot has moved, or fails at its timeout.
 /// - The addresses in the URL are trusted. If one can pass to another deployment, data can be written there.
+/// - A new client waits for most seeds of a Cluster. With only two, one frozen seed delays its first call by 2 s.
 ///
 /// # Examples
 ///
@@ -72,7 +73,7 @@ const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// use quorumlock::{FenceConnection, Locker, fenced::redis::Fence};
 ///
 /// # async fn example(locker: Locker) -> Result<(), Box<dyn std::error::Error>> {
-/// let redis = FenceConnection::new("redis-cluster://10.0.1.1,10.0.1.2")?;
+/// let redis = FenceConnection::new("redis-cluster://10.0.1.1,10.0.1.2,10.0.1.3")?;
 ///
 /// let guard = locker.acquire_fenced("report").await?;
 /// Fence::of("report").set(&redis, "report", "ready", guard.token()).await?;

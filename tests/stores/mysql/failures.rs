@@ -141,6 +141,23 @@ async fn probe_that_finds_the_entries_dropped_starts_a_quarantine() {
 }
 
 #[tokio::test]
+async fn full_check_that_finds_the_entries_dropped_starts_a_quarantine() {
+    let server = MySql::start();
+    let busy = store(&server);
+    busy.probe(&Probe::default()).await.unwrap();
+    let other = Locker::open(&server.url()).await.unwrap();
+    let _held = other.acquire("x").await.unwrap();
+
+    // A failed call makes the next probe check everything.
+    server.sql("DROP TABLE quorumlock_entries");
+    busy.get("x").await.unwrap_err();
+    busy.probe(&Probe::default()).await.unwrap_err();
+
+    server.sql(MySqlStore::SCHEMA);
+    assert!(other.try_acquire("x").await.unwrap_err().is_no_quorum());
+}
+
+#[tokio::test]
 #[ignore = "slow"]
 async fn backup_lock_is_explained_and_piles_up_no_connections() {
     let server = MySql::start();

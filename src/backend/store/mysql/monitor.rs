@@ -162,6 +162,7 @@ impl Monitor {
             connection.execute(sql::CREATE_CHECK).await?;
             return Ok(Ok(None));
         }
+        state::note_dropped_entries(connection).await?;
         if if_missing == IfMissing::Leave {
             // The tables existed recently. Creating them could break a restore in progress.
             return Ok(Err(state::missing()));

@@ -87,6 +87,16 @@ pub(super) async fn check_tables(connection: &mut MySqlConnection) -> sqlx::Resu
     if has_tables { created(connection).await.map(Some) } else { Ok(None) }
 }
 
+/// Records that the entries were dropped, or the table could return without a quarantine. The
+/// privileges must have been [checked](check_tables), because a hidden table looks the same.
+pub(super) async fn note_dropped_entries(connection: &mut MySqlConnection) -> sqlx::Result<()> {
+    match connection.execute(sql::NOTE_DROP).await {
+        // Without the state row, no lock is granted anyway.
+        Err(error) if number(&error) == Some(NO_SUCH_TABLE) => Ok(()),
+        result => result.map(drop),
+    }
+}
+
 /// Returns whether abandoned writes wait on the server. Each further one would leave a connection there.
 pub(super) async fn is_stalled(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
     match text::fetch_one::<(i64,)>(connection, sql::STALLED).await.map(|(count,)| count) {

@@ -18,7 +18,7 @@ use crate::support::{
 };
 
 const PAGE: &str = include_str!("../../../docs/migration.md");
-const WARM_UP: &str = "run --existing-fleet warm-up true";
+const WARM_UP: &str = "run --existing-fleet orders:warm-up true";
 const QUARANTINE: Duration = Duration::from_secs(10);
 /// How often each replica takes the lock before the rollout continues.
 const TURNS: u32 = 10;

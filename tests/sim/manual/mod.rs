@@ -7,6 +7,8 @@ mod election;
 mod examples;
 mod leader;
 mod matrix;
+#[cfg(feature = "cron")]
+mod nightly_job;
 mod one_time_job;
 mod partitions;
 mod readme;

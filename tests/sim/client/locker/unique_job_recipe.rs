@@ -1,6 +1,6 @@
 async fn enqueue(locker: &Locker, queue: &mut Vec<String>) -> Result<(), Box<dyn Error + Send + Sync>> {
     locker.wait_until_ready().await?; // outlasts the quarantine of a restarted server
-    let guard = locker.try_acquire("export:42").await?; // fails if it is queued or running
+    let guard = locker.try_acquire("export:42").await?; // fails if it is queued or running, or if callers tie
     queue.push(guard.detach(Duration::from_secs(3600)).await?.to_string());
     Ok(())
 }

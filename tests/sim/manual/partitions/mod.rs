@@ -1,9 +1,15 @@
-//! The Guide's consumer, beside a replica that crashes or whose batches all fail.
+//! The Guide's consumer, beside a replica that crashes, or whose batches fail or hang.
 
-use std::{cell::RefCell, collections::BTreeSet, future::pending, io};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeSet,
+    future::pending,
+    io,
+    time::Duration,
+};
 
 use quorumlock::{FencingToken, LeadError, Locker, Partitions, sim::SimCluster};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::{
     fixture::{connect_with, new_fleet, process},
@@ -16,6 +22,8 @@ use crate::{
 thread_local! {
     /// Its `holder` tells which replica runs a batch.
     static OBSERVER: RefCell<Option<Locker>> = RefCell::default();
+    /// Makes the next batch of partition 0 hang.
+    static HANGS_ONCE: Cell<bool> = Cell::default();
     /// The partitions that the healthy replica has consumed.
     static CONSUMED: RefCell<BTreeSet<usize>> = RefCell::default();
 }
@@ -23,6 +31,9 @@ thread_local! {
 async fn consume_batch(partition: usize, _token: FencingToken) -> io::Result<()> {
     let observer = OBSERVER.with_borrow(Clone::clone).unwrap();
     let holder = observer.holder(&format!("orders#partition-{partition}")).await.unwrap();
+    if partition == 0 && HANGS_ONCE.take() {
+        pending::<()>().await;
+    }
     match holder.as_ref().map(quorumlock::Holder::identity) {
         Some("broken") => return Err(io::Error::other("the database is unreachable")),
         Some("healthy") => drop(CONSUMED.with_borrow_mut(|consumed| consumed.insert(partition))),
@@ -34,7 +45,7 @@ async fn consume_batch(partition: usize, _token: FencingToken) -> io::Result<()>
 
 include!("guide.rs");
 
-/// The Guide's consumer, except that it retries errors itself.
+/// The Guide's consumer, except that it has no timeout, and retries errors itself.
 async fn consume_and_retry(locker: &Locker) -> Result<(), LeadError> {
     locker
         .lead_partitions_until(
@@ -97,4 +108,20 @@ async fn partitions_leave_a_crashed_replica() {
         tokio::join!(process.run(consume(&locker, pending::<()>())), crash, pending::<()>())
     };
     assert_eq!(consumed_beside(&cluster, crashes).await, 12);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hung_batch_stops_its_partition_unless_it_has_a_timeout() {
+    for has_timeout in [true, false] {
+        let locker = connect_with(&SimCluster::new(1), new_fleet().identity("healthy")).await;
+        OBSERVER.set(Some(locker.clone()));
+        HANGS_ONCE.set(true);
+        if has_timeout {
+            consume(&locker, sleep(MINUTE)).await.unwrap();
+        } else {
+            timeout(MINUTE, consume_and_retry(&locker)).await.unwrap_err();
+        }
+        OBSERVER.take();
+        assert_eq!(CONSUMED.take().contains(&0), has_timeout);
+    }
 }

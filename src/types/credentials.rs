@@ -58,4 +58,4 @@ where
 /// Why a client that takes its login from a sqlx pool opens no more connections.
 #[cfg(any(feature = "mysql", all(feature = "postgres", feature = "sqlx")))]
 pub(crate) const POOL_HAS_MOVED: &str = "the pool's server, database or TLS settings have changed; \
-    restore them, or shut this client down and create a new one";
+    restore them, or stop all clients before any uses the new settings, because two databases can grant the same lock";

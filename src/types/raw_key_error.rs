@@ -6,7 +6,7 @@
 pub enum RawKeyError {
     /// The name is a key that the library uses for its metadata.
     #[error(
-        "the raw lock key {name:?} collides with quorumlock's metadata; choose another name or key_prefix"
+        "the raw lock key {name:?} collides with quorumlock's metadata; choose another name, or another key_prefix in every program"
     )]
     Reserved {
         /// The lock name.

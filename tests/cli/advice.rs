@@ -111,3 +111,86 @@ fn socket_path_with_the_wrong_scheme_is_explained() {
     let output = Command::new(BINARY).args(["status", "--nodes", "redis:///redis.sock"]).output();
     assert!(stderr(&output.unwrap()).contains("redis+unix:///"));
 }
+
+#[test]
+fn doctor_names_max_ttl_as_the_remedy_for_long_ttls() {
+    let fleet = Fleet::with_args(1, &["--appendonly", "no"]);
+    assert!(run(&fleet, &["run", "setup", "true"]).status.success());
+    for args in [&["doctor"][..], &["doctor", "--existing-fleet"]] {
+        let output = run(&fleet, args);
+        let (_, remedy) = text(&output.stdout).split_once("a TTL above 10 s, unless").unwrap();
+        assert!(remedy.contains("max_ttl"), "{output:?}");
+    }
+}
+
+#[test]
+fn mistaken_settings_get_advice_that_is_safe_to_follow() {
+    let fleet = Fleet::start(1);
+    let port = fleet[0].port();
+    let lists =
+        |scheme: &str| format!("{scheme}://127.0.0.1:{port}/0,{scheme}://localhost:{port}/0");
+    for (option, value, advice) in [
+        ("--nodes", lists("redis-cluster"), "choose one deployment"),
+        ("--nodes", format!("{0}/0,{0}/1", fleet[0].url()), "correct or remove one entry"),
+        ("--nodes", lists("redis"), "correct or remove one entry"),
+        ("--key-prefix", String::new(), "the prefix of the other programs"),
+        #[cfg(feature = "postgres")]
+        ("--nodes", lists("postgres"), "choose one primary"),
+    ] {
+        let output = run(&fleet, &["run", "-n", option, &value, "job", "true"]);
+        assert!(stderr(&output).contains(advice), "{output:?}");
+    }
+}
+
+#[test]
+fn same_servers_at_other_addresses_work_with_their_old_names() {
+    let fleet = Fleet::start(3);
+    let _held = Held::start(&fleet, &[], "echo $$ >pids; exec sleep 60", 1);
+    let published = |index: usize| format!("redis://localhost:{}", fleet[index].port());
+    let refused =
+        run(&fleet, &["run", "-n", "--nodes", &[0, 1, 2].map(published).join(","), "job", "true"]);
+    assert!(
+        stderr(&refused).contains("set named_nodes with the names in that list"),
+        "{refused:?}"
+    );
+
+    let config = tempfile::NamedTempFile::new().unwrap();
+    let names =
+        [0, 1, 2].map(|index| format!("'{}' = '{}'\n", fleet[index].addr(), published(index)));
+    fs::write(&config, format!("[named_nodes]\n{}", names.concat())).unwrap();
+    let mut command = quorumlock(&fleet, &["run", "-n", "job", "true"]);
+    let output =
+        command.env("QUORUMLOCK_NODES", "").env("QUORUMLOCK_CONFIG", config.path()).output();
+    assert_eq!(output.unwrap().status.code(), Some(75));
+}
+
+#[test]
+fn raw_key_without_a_ttl_may_be_data() {
+    let fleet = Fleet::start(1);
+    fleet[0].set_raw("user:1", "Alice", None);
+    let error = tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let builder = support::client::builder().urls(&fleet[0].url()).raw_lock_keys();
+        builder.connect().await.unwrap().try_acquire("user:1").await.unwrap_err()
+    });
+    assert!(error.to_string().contains("it can be your data"), "{error}");
+}
+
+#[test]
+fn verbose_run_says_for_whom_it_waits() {
+    let fleet = Fleet::start(1);
+    let held = Held::start(&fleet, &[], "echo $$ >pids; exec sleep 60", 1);
+    let holder = format!(":{})", held.quorumlock.id());
+    for options in [&[][..], &["--once-per", "1h"]] {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let args = [&["-v", "run", "-w", "60"], options, &["job", "true"]].concat();
+        let mut waiter = quorumlock(&fleet, &args).stderr(log.reopen().unwrap()).spawn().unwrap();
+        let has_reported = support::holds_within(LIMIT, || {
+            let log = fs::read_to_string(&log).unwrap();
+            log.lines()
+                .any(|line| line.contains("waiting for job (held by") && line.ends_with(&holder))
+        });
+        waiter.kill().unwrap();
+        waiter.wait().unwrap();
+        assert!(has_reported, "{options:?}");
+    }
+}

@@ -109,3 +109,12 @@ fn new_fleet_skips_the_quarantine_after_a_flush() {
     server.ok(&["FLUSHALL"]);
     configured("new_fleet = true", &server.url(), &["run", "-w", "5s", "job", "true"], 0);
 }
+
+#[test]
+fn setting_below_named_nodes_is_refused() {
+    let fleet = Fleet::start(3);
+    let [a, b, c] = [0, 1, 2].map(|index| fleet[index].addr());
+    let config = format!("[named_nodes]\na = '{a}'\nb = '{b}'\nc = '{c}'\nkey_prefix = '{a}'");
+    let output = configured(&config, "", &["run", "-n", "job", "true"], 64);
+    assert!(output.contains("line 5, key `key_prefix`: this is a top-level setting"), "{output}");
+}

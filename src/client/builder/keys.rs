@@ -74,7 +74,8 @@ impl LockerBuilder {
         }
         tracing::warn!(
             "key_prefix is empty, so metadata can overwrite application keys such as \"max\"; \
-             to share Redis locks with another library, keep a prefix and use raw_lock_keys()"
+             to share Redis locks with another library, keep a prefix and use raw_lock_keys(). \
+             A rolling deployment of either change allows two holders; see \"Changing settings\" in docs/operations.md"
         );
         Ok(())
     }

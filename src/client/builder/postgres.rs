@@ -76,7 +76,10 @@ impl LockerBuilder {
         self.reject_redis_options("PostgreSQL")?;
 
         if let Some(second) = urls(&self.servers).nth(1) {
-            let reason = "PostgreSQL takes one URL; list a primary and its standbys as postgres://a,b/database".to_owned();
+            let reason = "PostgreSQL takes one URL, because its servers form no quorum: choose one primary, and list \
+                only its standbys with it, as in postgres://a,b/database; with several primaries, a lock can \
+                get two holders"
+                .to_owned();
             return Err(invalid_url(second, reason).into());
         }
 

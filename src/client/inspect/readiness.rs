@@ -13,9 +13,9 @@ use crate::{
 };
 
 /// How long `wait_until_ready` keeps extending its deadline after it first observes a quarantine.
-/// The quarantine can grow in this period if another node reports a longer TTL, or if the
-/// one-second bootstrap of a new fleet fails.
-const EXTEND_DEADLINE_FOR: Duration = Duration::from_secs(2);
+/// The quarantine can grow in this period if another node reports a longer TTL, if the one-second
+/// bootstrap of a new fleet fails, or if a first admission must wait 10 s for a missing node.
+const EXTEND_DEADLINE_FOR: Duration = Duration::from_secs(12);
 /// The time allowed for a node to be admitted, reconnect or recover from a short stall.
 const GRACE: Duration = Duration::from_millis(1_500);
 
@@ -75,7 +75,8 @@ impl Locker {
     /// # Errors
     ///
     /// Returns [`AcquireError::NoQuorum`] if too few nodes become reachable within 1.5 s, or if there is still no quorum
-    /// 1.5 s after the quarantine was due to end. Returns [`AcquireError::ShutDown`] or [`AcquireError::RuntimeEnded`] if
+    /// 1.5 s after the quarantine was due to end. A quarantine that restarts is followed for the first 12 s.
+    /// Returns [`AcquireError::ShutDown`] or [`AcquireError::RuntimeEnded`] if
     /// the client has stopped.
     ///
     /// # Cancel safety
@@ -134,7 +135,8 @@ impl Locker {
             }
 
             if Instant::now() >= deadline {
-                let nodes = self.readiness_reports(nodes);
+                let mut nodes = self.readiness_reports(nodes);
+                nodes.context.has_awaited_readiness = true;
                 let waited = self.clock.now().since(started);
                 let attempt = FailedAttempt { quorum, nodes, attempts: 1, waited };
                 return Err(AcquireError::NoQuorum(attempt));

@@ -25,7 +25,7 @@ impl Node {
         match client.get_data(&path).await {
             Ok((bytes, stat)) => Self::decode(&bytes, &stat).map(Some).ok_or_else(|| {
                 StoreError::rejected(format!(
-                    "the znode {path} has an unknown format; upgrade this client or delete the znode"
+                    "the znode {path} has an unknown format; upgrade this client, because a newer one may hold a lock there, or delete the znode if another program has created it"
                 ))
             }),
             Err(Error::NoNode) => Ok(None),

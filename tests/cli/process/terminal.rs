@@ -95,3 +95,18 @@ fn suspended_command_resumes_or_ends_before_its_lock() {
     assert!(!is_running(read_pids(terminal.folder.path())[0]));
     terminal.press("fg\n", "status=70>");
 }
+
+#[test]
+fn prompt_accepts_any_spelling_of_yes_and_reports_a_refusal() {
+    let fleet = Fleet::start(1);
+    let _held = Held::start(&fleet, &[], "echo $$ >pids; exec sleep 60", 1);
+    let mut terminal = Terminal::open(&fleet);
+    for command in ["fleet admit", "free job"] {
+        terminal.press(&format!("\"$Q\" {command}\n"), "[y/N]");
+        terminal.press("ok\n", "status=1>");
+    }
+    assert_eq!(terminal.screen().matches("nothing was changed").count(), 2);
+
+    terminal.press("\"$Q\" free job\n", "[y/N]");
+    terminal.press("Yes\n", "status=0>");
+}

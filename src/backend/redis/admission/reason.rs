@@ -60,14 +60,14 @@ impl fmt::Display for QuarantineReason {
                 "it has just started without data, so locks from before a restart may still be held"
             }
             Self::LateNode => {
-                "the fleet looks new, and another node is missing or was late; a locking client must stay \
-                 connected for up to 10 s, and while a node loads its data"
+                "the fleet looks new, and another node is missing or was late; let one \
+                 locking client wait for 15 s, and for as long as a node loads its data"
             }
             Self::Evicts => {
                 "it can evict locks, and is used by a client that cannot protect them (an earlier release, \
                  raw keys, an ACL without +time +hmget +hset +hdel +hscan, or a server that forbids \
                  TIME in scripts): fix that, set maxmemory-policy noeviction, or accept the risk of \
-                 two holders with allow_eviction()"
+                 two holders with allow_eviction(). Leave raw keys only as docs/migration.md describes"
             }
             Self::FirstEviction => {
                 "it evicted keys before all locks were protected; later evictions cause no quarantine"

@@ -7,9 +7,11 @@ use crate::{backend::redis::admission::long_ttl, types::Diagnosis};
 
 pub(super) const TWO_NODES: &str = "two nodes cannot tolerate a failure; use three or five";
 const MAY_OVERLAP: &str = "restarts without its locks and job records, so a crash can repeat jobs, and can allow \
-    two holders on localhost or with a TTL above 10 s (existing_fleet in all programs prevents only the latter): \
+    two holders in two cases: on localhost or behind a sidecar, unless every program sets existing_fleet; and with \
+    a TTL above 10 s, unless every program sets both existing_fleet and max_ttl. To prevent all of that: \
     CONFIG SET appendonly yes";
-const MAY_REPEAT: &str = "restarts without its job records, so a crash can repeat jobs: if you run any, \
+const MAY_REPEAT: &str = "restarts without its locks and job records, so a crash can repeat jobs, and can allow \
+    two holders with a TTL above 10 s, unless every program also sets max_ttl. To prevent both: \
     CONFIG SET appendonly yes";
 const MAKE_PERMANENT: &str = "; a restart reverts that command unless you also change the server's config file \
     (redis.conf) or your provider's settings";

@@ -78,9 +78,10 @@ impl Endpoint {
         let endpoint = Self::parse(url)?;
         endpoint.standalone_name().map_err(|_| ConfigError::Url {
             url: redacted(url),
-            reason: "a Sentinel or Cluster deployment is one node: use one URL instead of a list, \
-                     with all seeds after a single scheme, as in redis-cluster://a:6379,b:6379 or \
-                     redis-sentinel://a:26379,b:26379/mymaster"
+            reason: "Redlock over several Sentinel or Cluster deployments is unsupported: choose one deployment, \
+                     and use one URL that lists only its seeds, as in redis-cluster://a:6379,b:6379 or \
+                     redis-sentinel://a:26379,b:26379/mymaster; with seeds of different deployments, \
+                     a lock can get two holders"
                 .to_owned(),
         })?;
         Ok(endpoint)

@@ -2,6 +2,7 @@
 
 pub(crate) mod doctor;
 pub(crate) mod who;
+mod prompt;
 mod selection;
 pub(crate) mod free;
 pub(crate) mod revoke;

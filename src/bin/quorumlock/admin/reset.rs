@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal};
 
 use quorumlock::ResetError;
 
+use super::prompt::is_confirmed;
 use crate::{
     args::Reset,
     exit::End,
@@ -50,10 +51,7 @@ pub(super) fn confirm(claim: &str) -> Result<bool, Failure> {
         return Err(Failure::new(End::Usage, &format!("pass --yes to confirm that {claim}")));
     }
 
-    note(&format!("do you confirm that {claim}? [y/N]"));
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer).ok();
-    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
+    Ok(is_confirmed(&format!("quorumlock: do you confirm that {claim}?")))
 }
 
 fn failure(error: &ResetError) -> Failure {

@@ -3,11 +3,12 @@
 use std::{
     cell::RefCell,
     collections::BTreeSet,
-    io::{self, IsTerminal, Write},
+    io::{self, IsTerminal},
 };
 
 use quorumlock::{Holder, Locker, NodeOutcome, NodeReports};
 
+use super::prompt::is_confirmed;
 use super::who::{failure, hint_at_partitions, holders, warn_of_reclaims};
 use crate::{
     args::Selection,
@@ -96,10 +97,7 @@ fn confirm(held: &[(String, Holder)], Prompt { verb, question }: &Prompt) -> Res
         return Err(Failure::new(End::Usage, &why));
     }
 
-    write!(io::stderr(), "{}\n{question} [y/N] ", lines.join("\n")).ok();
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer).ok();
-    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
+    Ok(is_confirmed(&format!("{}\n{question}", lines.join("\n"))))
 }
 
 /// Reports each node that fails once, however many locks are selected.

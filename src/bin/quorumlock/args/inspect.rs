@@ -62,7 +62,8 @@ pub(crate) struct Selection {
 /// Show and control jobs
 ///
 /// Without a subcommand, prints the table of "jobs status", and then the completion records of jobs
-/// that have no schedule. With only --json, prints the records of "jobs list".
+/// that have no schedule. With only --json, prints the records of "jobs list", which omit a job
+/// that has never succeeded. To monitor jobs, use "jobs status --json".
 ///
 /// During a quarantine, "jobs" and "jobs status" exit with status 69 if they find nothing, because
 /// the servers may have lost the jobs. The JSON fields of pause, resume, run, cancel and remove are

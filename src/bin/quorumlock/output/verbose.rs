@@ -5,7 +5,10 @@ use std::io::{self, Write};
 use tracing::Level;
 use tracing_subscriber::{filter::Targets, fmt, layer::SubscriberExt};
 
-use crate::output::{failure::note, show::printable};
+use crate::output::{
+    failure::{note, note_if_interactive},
+    show::printable,
+};
 
 /// `verbosity` is the number of `-v` flags.
 pub(crate) fn enable(verbosity: u8) {
@@ -32,6 +35,15 @@ pub(crate) fn enable_warnings() {
 /// Whether the library's warnings are printed, so that a message with the same content is redundant.
 pub(crate) fn prints_warnings() -> bool {
     tracing::enabled!(Level::WARN)
+}
+
+/// Prints a message about a wait or a skipped run, with `--verbose` or on a terminal.
+pub(crate) fn note_progress(text: &str) {
+    if tracing::enabled!(Level::INFO) {
+        tracing::info!("{text}");
+    } else {
+        note_if_interactive(text);
+    }
 }
 
 /// Prints each write, which is one event, as one line.

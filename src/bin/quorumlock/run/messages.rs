@@ -5,7 +5,6 @@ use std::{env, time::Duration};
 use quorumlock::Locker;
 use rustix::system::uname;
 use tokio::time::sleep;
-use tracing::Level;
 
 use super::{mode::Mode, wait::node_states};
 use crate::{
@@ -14,7 +13,7 @@ use crate::{
     output::{
         failure::{note, note_if_interactive},
         show::holder_name,
-        verbose::prints_warnings,
+        verbose::{note_progress, prints_warnings},
     },
     process::is_ancestor,
     settings::servers::Fleet,
@@ -122,12 +121,7 @@ pub(super) fn report_skip(name: &str, period: Duration, cooldown: Duration) {
             "skipping {name:?}: a completion record from a longer --once-per lasts another {left}; reset it with \"quorumlock jobs reset\""
         ));
     } else {
-        let message = format!("skipping {name:?}: it has already run in this period");
-        if tracing::enabled!(Level::INFO) {
-            tracing::info!("{message}");
-        } else {
-            note_if_interactive(&message);
-        }
+        note_progress(&format!("skipping {name:?}: it has already run in this period"));
     }
 }
 

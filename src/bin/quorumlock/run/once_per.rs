@@ -17,7 +17,10 @@ use super::{
 use crate::{
     clock,
     exit::End,
-    output::failure::{Failure, note, note_if_interactive},
+    output::{
+        failure::{Failure, note},
+        verbose::note_progress,
+    },
     process::{Job, Signals},
 };
 
@@ -57,7 +60,7 @@ impl Session<'_> {
 
             let is_ready = self.locker.is_ready();
             if was_ready.replace(is_ready) != Some(is_ready) {
-                announce_wait(&self.locker, &self.task.name, note_if_interactive).await;
+                announce_wait(&self.locker, &self.task.name, note_progress).await;
             }
             tokio::select! {
                 () = sleep(left.min(RETRY_INTERVAL)) => {}

@@ -16,7 +16,10 @@ use crate::{
     args::Task,
     duration::part,
     exit::End,
-    output::failure::{Failure, note, note_if_interactive},
+    output::{
+        failure::{Failure, note},
+        verbose::note_progress,
+    },
     process::{Job, Signals},
     settings::servers::Fleet,
 };
@@ -94,7 +97,7 @@ impl<'a> Session<'a> {
     /// Runs the command under the lock or a semaphore permit.
     pub(super) async fn locked(&mut self, wait: Wait, mode: Mode) -> Result<End, Failure> {
         let Self { locker, signals, task, outage, is_election, is_standby, .. } = self;
-        let print = if *is_election { note } else { note_if_interactive };
+        let print = if *is_election { note } else { note_progress };
         // A signal or a missing permission aborts the wait. The reports only print, and never end.
         let acquired = tokio::select! {
             acquired = acquire(locker, &task.name, mode, wait) => acquired,

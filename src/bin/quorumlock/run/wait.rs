@@ -29,8 +29,6 @@ const MAX_BUSY_WAIT: Duration = Duration::from_secs(30);
 const IDLE_AFTER: Duration = Duration::from_secs(4);
 /// Outlasts the pause between two tries of a release.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(5);
-const YOUNG_SERVER: &str =
-    "a server has just started without data, so the first lock takes about 11 s";
 /// Unlike flock's, `-w 0` differs from `-n`, which waits for a quarantine.
 const QUARANTINE_ADVICE: &str =
     "; if you set -w, raise or omit it, or use -n, which skips only a held lock";
@@ -190,10 +188,14 @@ impl Wait {
 }
 
 fn cause_of_overrun(locker: &Locker) -> String {
+    let nodes = node_states(locker);
     if is_quarantined(locker) {
-        return YOUNG_SERVER.to_owned();
+        format!(
+            "a server has just started without data [{nodes}], so the first lock takes up to 15 s"
+        )
+    } else {
+        format!("the client is still connecting [{nodes}]")
     }
-    format!("the client is still connecting [{}]", node_states(locker))
 }
 
 /// Whether any node is in a quarantine whose end is known.

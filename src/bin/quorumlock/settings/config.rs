@@ -9,7 +9,7 @@ use std::{
 };
 
 use serde::{Deserialize, Deserializer, de::Error};
-use toml::Value;
+use toml::{Spanned, Value};
 
 use crate::{
     duration,
@@ -18,6 +18,7 @@ use crate::{
 };
 
 const MAX_FILE_SIZE: u64 = 4 << 20;
+const MISPLACED: &str = "this is a top-level setting; move it above [tls] and any other table";
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -144,6 +145,7 @@ fn time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, 
 }
 
 fn parse(text: &str) -> Result<Config, String> {
+    check_named_nodes(text)?;
     let config: Config = toml::from_str(text).map_err(|error| describe(text, &error))?;
     if !config.nodes.is_empty() && !config.named_nodes.is_empty() {
         return Err("set either nodes or named_nodes, not both".to_owned());
@@ -154,10 +156,32 @@ fn parse(text: &str) -> Result<Config, String> {
     Ok(config)
 }
 
+/// Refuses a setting that is written below `[named_nodes]`. Its value would pass for a server's address.
+fn check_named_nodes(text: &str) -> Result<(), String> {
+    #[derive(Deserialize)]
+    struct Tables {
+        named_nodes: BTreeMap<String, Spanned<Value>>,
+    }
+
+    // The full parse describes any other error.
+    let Ok(Tables { named_nodes }) = toml::from_str(text) else { return Ok(()) };
+    for (key, value) in &named_nodes {
+        let is_url = value.get_ref().as_str().is_some_and(|text| text.contains("://"));
+        if !is_url && as_key(key).is_some_and(is_top_level) {
+            let line = line_at(text, value.span().start);
+            return Err(format!("{}: {MISPLACED}", location(line, Some(key))));
+        }
+    }
+    Ok(())
+}
+
+fn line_at(text: &str, offset: usize) -> usize {
+    text.get(..offset).unwrap_or(text).split('\n').count()
+}
+
 /// Describes a parse error by its line, key and cause.
 fn describe(text: &str, error: &toml::de::Error) -> String {
-    let offset = error.span().map_or(0, |span| span.start);
-    let line = text.get(..offset).unwrap_or(text).split('\n').count();
+    let line = line_at(text, error.span().map_or(0, |span| span.start));
 
     let message = error.message();
     // Serde quotes the input before this separator.
@@ -188,7 +212,7 @@ fn location(line: usize, key: Option<&str>) -> String {
 /// `expected` is serde's list of the settings in the key's table.
 fn describe_unknown(key: Option<&str>, expected: &str) -> String {
     if key.is_some_and(is_top_level) {
-        return "this is a top-level setting; move it above [tls] and any other table".to_owned();
+        return MISPLACED.to_owned();
     }
 
     let supported = expected.trim_start_matches("one of ");
@@ -234,6 +258,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn node_may_have_the_name_of_a_setting_if_its_address_is_a_url() {
+        let config = parse("[named_nodes]\nidentity = 'redis://h'\n'h:1' = 'h:2'").unwrap();
+        assert_eq!(config.named_nodes.len(), 2);
+    }
+
+    #[test]
     fn errors_name_the_line_key_and_cause_but_no_value() {
         for (text, expected) in [
             ("\nnodes = 'redis://:hunter2@h'", "line 2, key `nodes`: expected an array"),
@@ -244,6 +274,11 @@ mod tests {
             ("serverless = ', expected hunter2'", "line 1, key `serverless`: expected true"),
             ("max_ttl = 'hunter2'", "line 1, key `max_ttl`: expected a positive duration"),
             ("[tls]\nidentity = 'hunter2'", "line 2, key `identity`: this is a top-level"),
+            (
+                "[named_nodes]\na = 'h'\nkey_prefix = 'hunter2'",
+                "line 3, key `key_prefix`: this is a top",
+            ),
+            ("[named_nodes]\nraw_lock_keys = true", "line 2, key `raw_lock_keys`: this is a top"),
             ("hunterX==", "line 1: "),
             ("identity = hunter2", "line 1, key `identity`: "),
             ("'redis://:hunter2@h' = 1", "line 1: unknown setting"),

@@ -3,6 +3,8 @@
 use std::env::VarError;
 
 pub(super) const VARIABLE: &str = "QUORUMLOCK_KEY_PREFIX";
+/// An empty prefix usually comes from an unset variable, so the default would miss the other programs' locks.
+const SHARED_PREFIX: &str = "set it to the prefix of the other programs that share the locks, which is \"quorumlock:\" by default";
 
 /// Returns the prefix from `--key-prefix`, or else the one on which the variable and the file agree.
 pub(super) fn choose(
@@ -12,7 +14,7 @@ pub(super) fn choose(
 ) -> Result<Option<String>, String> {
     match option {
         Some(prefix) if prefix.is_empty() => {
-            return Err("--key-prefix is empty; omit it to use the default prefix".to_owned());
+            return Err(format!("--key-prefix is empty; {SHARED_PREFIX}"));
         }
         Some(prefix) => return Ok(Some(prefix)),
         None => {}
@@ -24,7 +26,7 @@ pub(super) fn choose(
         Err(VarError::NotUnicode(_)) => return Err(format!("{VARIABLE} must be UTF-8 text")),
     };
     if prefix.is_empty() {
-        return Err(format!("{VARIABLE} is empty; set it to a prefix, or unset it"));
+        return Err(format!("{VARIABLE} is empty; {SHARED_PREFIX}"));
     }
     // An environment file with CRLF line endings or a trailing space adds such characters.
     if prefix.trim() != prefix || prefix.contains(char::is_control) {

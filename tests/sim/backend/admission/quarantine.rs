@@ -77,7 +77,10 @@ async fn wait_is_bounded_when_the_quarantine_keeps_restarting() {
             cluster.flush_all(0);
         }
     });
-    assert!(ready.unwrap_err().is_no_quorum() && took < MS(14_000), "{took:?}");
+    // The wait follows restarts for 12 s, and then allows for one quarantine and its grace.
+    let error = ready.unwrap_err();
+    assert!(!error.to_string().contains("call wait_until_ready"), "{error}");
+    assert!(error.is_no_quorum() && took < MS(24_000), "{took:?}");
 }
 
 #[tokio::test(start_paused = true)]

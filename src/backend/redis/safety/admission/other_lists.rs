@@ -44,7 +44,9 @@ impl Fleet {
                 let earlier = evidence.map_or(Duration::ZERO, |evidence| evidence.outlasts);
                 let outlasts = self.refusal_outlasts(node, marker).max(earlier);
                 let (node, marker) = (node.clone(), marker.clone());
-                evidence = Some(OtherList { node, marker, gone_since: None, outlasts });
+                let is_reachable = observed.is_reachable;
+                evidence =
+                    Some(OtherList { node, marker, is_reachable, gone_since: None, outlasts });
             }
         }
 
@@ -75,13 +77,15 @@ impl Fleet {
     }
 
     pub(super) fn check_other_lists(view: &FleetView) -> Result<(), Refusal> {
-        let Some(OtherList { node, marker, gone_since, .. }) = &view.other_list else {
+        let Some(OtherList { node, marker, is_reachable, gone_since, .. }) = &view.other_list
+        else {
             return Ok(());
         };
-        Err(match gone_since {
-            None => Refusal::ListedWith(node.clone(), Box::new(foreign(marker))),
-            Some(_) => Refusal::HadOtherList(node.clone()),
-        })
+        // The list of a server that has stopped may be obsolete, so it is no basis for advice.
+        if gone_since.is_some() || !is_reachable {
+            return Err(Refusal::HadOtherList(node.clone()));
+        }
+        Err(Refusal::ListedWith(node.clone(), Box::new(foreign(marker))))
     }
 }
 

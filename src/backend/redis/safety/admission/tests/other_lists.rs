@@ -26,8 +26,7 @@ fn marker_of_another_list_refuses_all_nodes_even_while_its_server_is_down() {
     case.view.mark_unreachable(0);
     case.see(1, info(1), HOUR);
 
-    let reason = Box::new(Refusal::OtherMembers("n0".to_owned()));
-    let refused = Verdict::Refused(Refusal::ListedWith(NodeName::new("n0"), reason));
+    let refused = Verdict::Refused(Refusal::HadOtherList(NodeName::new("n0")));
     assert_eq!([1, 2].map(|index| case.verdict(index, HOUR)), [refused.clone(), refused]);
 }
 

@@ -72,7 +72,7 @@ jobs:
           if-no-files-found: ignore
 
   # Clocks and timers differ between platforms, so run the tests that need no server on each.
-  # Once this job has passed, update "Supported platforms" in docs/upgrading.md.
+  # The project promises only that the library type-checks on macOS and Windows.
   os:
     strategy:
       fail-fast: false

@@ -34,7 +34,7 @@ pub(crate) fn render(totals: &BTreeMap<String, Total>, findings: &str) -> String
         1 => "1 violation".to_owned(),
         count => format!("{count} violations"),
     };
-    let deployments: String = totals.iter().map(|(name, total)| deployment(name, total)).collect();
+    let deployments = deployments(totals);
     let transfers = grouped(all.transfers.try_into().unwrap());
     let stale_writes = grouped(all.stale_writes.try_into().unwrap());
     let causes = causes(&all);
@@ -55,7 +55,7 @@ A search cannot prove that no bug remains, and this one covers no hosted service
 | Deployment | Version | Schedules | Contended grants | Kills | Violations | Longest recovery |
 |---|---|--:|--:|--:|--:|--:|
 {deployments}
-A grant is contended if another client requested the lock while it was held. Kills are the crashes of servers and clients, without those that are part of a failover or another fault. A recovery lasts from the end of the faults until every client has acquired a lock, and is measured only in schedules with default settings. A row such as \"etcd with 0.1.8\" adds a client of that release. Schedules whose clients were starved of CPU count only if they failed.
+A grant is contended if another client requested the lock while it was held. Kills are the crashes of servers and clients, without those that are part of a failover or another fault. A recovery lasts from the end of the faults until every client has acquired a lock, and is measured only in schedules with default settings. Schedules whose clients were starved of CPU count only if they failed.
 
 ## Findings
 
@@ -96,9 +96,34 @@ fn is_simulated(name: &str) -> bool {
     name.starts_with("simulated")
 }
 
-fn deployment(name: &str, Total { commits, versions, released, summary, .. }: &Total) -> String {
-    let list = |items: &BTreeSet<String>| items.iter().cloned().collect::<Vec<_>>().join(", ");
-    let name = name.replace(WITH_RELEASED, &format!(" with {}", list(released)));
+/// Returns a row for each deployment, and one for all the searches that add a released client.
+fn deployments(totals: &BTreeMap<String, Total>) -> String {
+    let mut rows = Vec::new();
+    let mut mixed = Total::default();
+    let mut mixed_count = 0;
+    for (name, total) in totals {
+        if name.ends_with(WITH_RELEASED) {
+            mixed.commits.extend(total.commits.clone());
+            mixed.versions.extend(total.versions.clone());
+            mixed.released.extend(total.released.clone());
+            mixed.summary.add(&total.summary);
+            mixed_count += 1;
+        } else {
+            rows.push(deployment(name, total));
+        }
+    }
+    if mixed_count > 0 {
+        let name = format!("{mixed_count} of these, with a client of {}", list(&mixed.released));
+        rows.push(deployment(&name, &mixed));
+    }
+    rows.concat()
+}
+
+fn list(items: &BTreeSet<String>) -> String {
+    items.iter().cloned().collect::<Vec<_>>().join(", ")
+}
+
+fn deployment(name: &str, Total { commits, versions, summary, .. }: &Total) -> String {
     let version = if commits.is_empty() {
         "not recorded".to_owned()
     } else {

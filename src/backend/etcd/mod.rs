@@ -1,4 +1,14 @@
 //! Locks on etcd: a queue of keys for each lock, with one lease for each key.
+//!
+//! Each contender creates a key under the lock's prefix, and attaches it to an etcd lease. The key
+//! with the lowest create revision holds the lock, and that revision is the fencing token. Each
+//! waiter watches the preceding contender's key, so a release wakes only one waiter.
+//!
+//! Keys are never reused, so a delayed release cannot delete a later acquisition.
+//!
+//! A lease keep-alive bypasses Raft, so it can succeed on a deposed leader or after the key is
+//! gone. Each renewal therefore also checks the key with a linearizable read. To rule out a deposed
+//! leader, the keep-alive and the read must report the same Raft term.
 
 mod keys;
 mod dispatcher;

@@ -11,6 +11,11 @@
 //! 5. One client per minute deletes the expired entries ([`monitor`]).
 //! 6. Repeated attempts, releases and probes share a growing pause ([`outage`]).
 //!
+//! A lock expires one TTL after the last write to its entry. Either the store reports the entry's
+//! age, or the client measures how long the version stays unchanged. Neither measurement can exceed
+//! the real age, so a lock never expires early.
+//!
+//! Waiters queue under a separate key, where they cannot disturb renewals.
 //! Mutual exclusion depends only on the lock's key. The queue only decides who tries first.
 
 pub(crate) mod erased;

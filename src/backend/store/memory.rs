@@ -31,18 +31,25 @@ use crate::{
 /// # Examples
 ///
 /// ```
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use std::{error::Error, future::pending};
+///
 /// use quorumlock::{Locker, store::MemoryStore};
 ///
-/// let store = MemoryStore::new();
-/// let first = Locker::builder().store(store.clone()).connect().await?;
-/// let second = Locker::builder().store(store).connect().await?;
+/// #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// async fn main() -> Result<(), Box<dyn Error>> {
+///     let store = MemoryStore::new();
+///     let first = Locker::builder().store(store.clone()).connect().await?;
+///     let second = Locker::builder().store(store).connect().await?;
 ///
-/// let _guard = first.acquire("orders:42").await?;
-/// assert!(second.try_acquire("orders:42").await.is_err());
-/// # Ok(())
-/// # }
+///     let guard = first.acquire("orders:42").await?;
+///     assert!(second.acquire("orders:42").await.unwrap_err().is_contended());
+///
+///     let holder = second.holder("orders:42").await?.ok_or("not held")?;
+///     second.force_release("orders:42", &holder).await?;
+///     // The next renewal detects the loss, and cancels the work.
+///     assert!(guard.run(pending::<()>()).await.unwrap_err().is_lost());
+///     Ok(())
+/// }
 /// ```
 #[derive(Clone, Default)]
 pub struct MemoryStore(Arc<Mutex<State>>);

@@ -83,6 +83,8 @@ impl LockerBuilder {
     ///
     /// The client cannot detect failovers on such a service, so this option **trusts the provider never to lose an
     /// acknowledged write**. If one is lost, two clients can hold a lock with the same fencing token.
+    /// The option is tested only against local mocks. Upstash is untested, and
+    /// [replicates asynchronously](https://upstash.com/docs/redis/features/consistency), so its failovers can lose a write.
     ///
     /// Implies [`existing_fleet`](Self::existing_fleet), so the first lock on an empty database waits for one TTL.
     /// The client never sends `CLIENT KILL`.

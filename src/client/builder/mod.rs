@@ -427,6 +427,7 @@ impl LockerBuilder {
     /// lock** if the server had different settings before the restart, if its disk lost writes, or
     /// if it was restored from a backup or replaced by a replica. For example, `appendfsync always`
     /// may have been enabled just before the restart, or the restart may revert an evicting policy.
+    /// Never use this option if a replica can be promoted.
     pub fn trust_durability(mut self) -> Self {
         self.trust_durability = true;
         self

@@ -3,6 +3,9 @@
 //! The model calls the production functions in [`super`] and the node model in [`counters`] through
 //! [`Protocol`]. Each broken variant replaces one function or removes one assumption.
 //!
+//! To print the state counts and counterexamples, run
+//! `cargo test --release --lib fencing::model -- --include-ignored --nocapture`.
+//!
 //! # Why the order holds
 //!
 //! Suppose attempt X acquired the lock with token t. Then every node in some quorum W confirmed t

@@ -2,6 +2,7 @@
 
 mod assumptions;
 mod cache;
+mod clock_jump;
 mod deployment;
 mod election;
 mod examples;

@@ -35,7 +35,7 @@ Figures are medians. Ratios and the first table add the range over all rounds, a
 /// Returns every table that was measured, including those that the page omits.
 pub fn all_tables(data: &Dataset) -> Vec<String> {
     let tables = tables::PUBLISHED.iter().chain(tables::PRINTED).map(|table| table.render(data));
-    tables.chain([faults::table(data)]).flatten().collect()
+    tables.chain([faults::full_table(data)]).flatten().collect()
 }
 
 pub fn write(data: &Dataset, runs: &[Run], out: &Path) -> Result<(), Failure> {
@@ -81,7 +81,8 @@ fn method(data: &Dataset, runs: &[Run]) -> String {
         "`benches/run` took {minutes:.0} minutes, in Cargo's default release profile. Except for \
          contending clients, it uses a multi-threaded runtime. Results are medians of alternating \
          rounds, which `{FILE}` lists; `timeline` has one round per run. The command prints \
-         further tables, including instruction counts and a comparison with the previous release."
+         further tables, including instruction counts, a third library and a comparison \
+         with the previous release."
     );
     if !repeated.is_empty() {
         let names = Vec::from_iter(repeated).join(", ");

@@ -60,34 +60,26 @@ pub const PUBLISHED: &[Table] = &[
              pairs per second. Two columns compare equal work: `acquire` with rslock, and `run` with \
              rslock plus the `INCR` that a user would add for a token. Such a counter is not safe on \
              a quorum, because one node holds it and can lose it. \
-             [`release_in_background`](guide.md#latency-sensitive-handlers) does not await its \
-             release, whereas rslock does. quorumlock waits for the nearest majority, and rslock \
-             for every node.",
+             quorumlock waits for the nearest majority, and rslock for every node.",
         columns: &[
             RUN_VERSUS_RSLOCK,
             ACQUIRE_VERSUS_RSLOCK,
             Ratio("`run` × rslock with `INCR`", PAIRS, OURS, Kind::Counted.name()),
-            Ratio("`release_in_background` × rslock", PAIRS, DROPPED, RSLOCK),
         ],
     },
     Table {
         scenarios: &[failing::NAME],
         title: "Node failures",
         about: "pair latency with a 1 ms round trip, after the failure has been detected. A slow node has 20 ms. A node that is down no longer competes for the cores.",
-        columns: &[
-            Ours(P50),
-            OwnRatio(failing::P50_OVER_HEALTHY),
-            Of(P50, RSLOCK),
-            Of(P50, Kind::Distributed.name()),
-        ],
+        columns: &[Ours(P50), OwnRatio(failing::P50_OVER_HEALTHY), Of(P50, RSLOCK)],
     },
     Table {
-        scenarios: &[network::NAME, contention::NAME],
+        scenarios: &[network::NAME],
         title: "Contention",
-        about: "each contender calls `acquire`, holds the lock for 1 ms, and requests it again. The first \
-             three rows have separate processes and a round trip of 1 ms. The others use five nodes on \
-             loopback. A release hands the lock to the next waiter, whereas rslock's waiters retry after \
-             a random delay. Waits are cut off when the run ends, which understates starvation.",
+        about: "each contender is a process that calls `acquire`, holds the lock for 1 ms, and requests \
+             it again. The round trip is 1 ms. A release hands the lock to the next waiter, whereas \
+             rslock's waiters retry after a random delay. Waits are cut off when the run ends, which \
+             understates starvation.",
         columns: CONTENTION,
     },
     Table {
@@ -101,7 +93,6 @@ pub const PUBLISHED: &[Table] = &[
             RUN_VERSUS_RSLOCK,
             ACQUIRE_VERSUS_RSLOCK,
             Ratio("`acquire` with `runtime(handle)` × rslock", PAIRS, ON_RUNTIME, RSLOCK),
-            Ratio("`run` × distributed-lock-redis", PAIRS, OURS, Kind::Distributed.name()),
         ],
     },
     Table {
@@ -121,6 +112,24 @@ pub const PRINTED: &[Table] = &[
         title: "The previous release",
         about: "pairs per second on the network, and then on loopback.",
         columns: &[Ratio("`run` × previous release", PAIRS, OURS, PREVIOUS)],
+    },
+    Table {
+        scenarios: &[network::NAME],
+        title: "Release in the background",
+        about: "`release_in_background` does not await its release, whereas rslock does.",
+        columns: &[Ratio("pairs per second × rslock", PAIRS, DROPPED, RSLOCK)],
+    },
+    Table {
+        scenarios: &[contention::NAME],
+        title: "Contention on loopback",
+        about: "the same contenders, on five nodes.",
+        columns: CONTENTION,
+    },
+    Table {
+        scenarios: &[failing::NAME, latency::NAME],
+        title: "A third library",
+        about: "pair latency while nodes fail, and then on loopback.",
+        columns: &[Ours(P50), Of(P50, Kind::Distributed.name())],
     },
     Table {
         scenarios: &[uncontended::NAME],

@@ -57,7 +57,7 @@ pub const POSTGRES_SCHEMA: &str = concat!(
 /// It fails with a lock timeout instead of delaying renewals for long, for example during a `pg_dump`. Repeat it later.
 ///
 /// That timeout is 500 ms. Clients do not upgrade from revision 1 if a publication would replicate
-/// the new tables; `docs/upgrading.md` has the steps for that case. The upgrade from revision 2
+/// the new tables; the changelog of 0.1.3 has the steps for that case. The upgrade from revision 2
 /// adds no tables.
 ///
 /// If `pg_dump` fails on `waiters_ticket_seq` after a failover, run this again while the clients are

@@ -9,6 +9,8 @@
 //! keeps the highest sequence number, because the queue that identifies duplicates can be evicted.
 //! Inspections and one grant in 16 remove a page of expired entries.
 //!
+//! Nothing is evicted while a script runs, so the script never mistakes an evicted lock for a free one.
+//!
 //! A client mirrors unless `INFO` rules out eviction, and also if the node's marker names a mirror.
 //! Adding that name changes the marker's ID, which stops unmirrored votes.
 

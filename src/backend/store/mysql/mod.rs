@@ -66,7 +66,13 @@ const POOL_REMEDY: &str = "from_pool renews few locks at once, so hold fewer loc
 /// and its commit. A row that another session has locked is skipped, and written on its own.
 ///
 /// This requires MySQL 8.0 or MariaDB 10.6, and a key of at most 512 bytes, including its prefix.
-/// Other writes use one statement each.
+/// Other writes use one statement each. To hold thousands of locks per client, use such a server, keep
+/// names short, and avoid [`from_pool`](Self::from_pool).
+///
+/// # Distant servers
+///
+/// If a round trip takes over 150 ms, set `connect_timeout` to 20 s. Above 250 ms, also raise
+/// `node_timeout` to 12 round trips, and the TTL to 40 round trips.
 ///
 /// # Replicas
 ///
@@ -158,7 +164,9 @@ impl MySqlStore {
     /// Renewals then wait while the pool is exhausted or that runtime is blocked, so a busy
     /// application can lose its locks. Prefer [`with_settings_of`](Self::with_settings_of).
     ///
-    /// - At most nine renewals run at once, so the client can hold far fewer locks.
+    /// - At most nine renewals run at once, so the client can hold far fewer locks. With sqlx's default
+    ///   pool of 10 connections and a 10 s TTL, the calculated limit is about 160 at a round trip of
+    ///   20 ms, or 32 at 100 ms. It grows with the TTL, and with the pool's size up to 18 connections.
     /// - A pool with one connection is used in full.
     /// - With fewer than 8 connections, acquisitions run one at a time, so a blocked row can make
     ///   unrelated ones fail.

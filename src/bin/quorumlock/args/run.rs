@@ -61,6 +61,9 @@ pub(crate) struct Run {
     /// run fails, and skips if it succeeds, even after the period has ended. Shortening TIME does
     /// not shorten an existing record; a warning is printed while that record outlasts the new
     /// period.
+    ///
+    /// On SQLite, this option doubles a command's disk writes. If dozens of such commands start
+    /// together, pass --ttl 30s.
     #[arg(long, value_name = "TIME", value_parser = Period::parse, group = "mode")]
     pub(crate) once_per: Option<Period>,
     /// Use a semaphore that allows up to NUMBER concurrent commands (at most 512)

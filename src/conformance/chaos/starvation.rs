@@ -23,7 +23,7 @@ pub fn is_starved(history: &History) -> bool {
                 && span.fault.has(Effect::Stall)
                 && span.fault.nodes.len() == history.profile.nodes
                 && [None, stall.fault.client].contains(&span.fault.client)
-                && span.overlaps((stall.from, stall.to))
+                && span.overlaps(stall.period())
         });
         if !is_injected {
             let times = stall.from / SAMPLE_INTERVAL..stall.to / SAMPLE_INTERVAL;

@@ -172,8 +172,8 @@ fn longest_outage(history: &History) -> Micros {
     let Some(first_lock) = first_lock else { return 0 };
 
     let outages = failed_probes(history).into_iter().filter_map(|(_, probes)| {
-        let (from, _) = *probes.first()?;
-        let (_, to) = *probes.last()?;
+        let from = probes.first()?.from;
+        let to = probes.last()?.to;
         to.checked_sub(from.max(first_lock.at))
     });
     outages.max().unwrap_or_default()

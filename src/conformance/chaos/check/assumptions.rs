@@ -3,24 +3,28 @@
 use super::{
     super::{fault::Effect, history::Micros, plan::Setting},
     Excuse, Facts, Hold,
-    faults::{Life, Period},
+    faults::{Period, Span},
 };
 
 /// Returns why the lock may have been taken from this holder by `at`.
 ///
 /// A renewal proves that a quorum still had the lock, so the faults before it excuse nothing.
 pub(super) fn taken_from(facts: &Facts<'_>, hold: &Hold<'_>, at: Micros) -> Option<Excuse> {
-    find(facts, hold.lock, hold.requested_at, (hold.confirmed_before(at, facts.ttl), at))
+    let recent = Period::new(hold.confirmed_before(at, facts.ttl), at);
+    find(facts, hold.lock, hold.requested_at, recent)
 }
 
 /// Returns why a lock that is not renewed may have been taken in the period.
 pub(super) fn broken_during(facts: &Facts<'_>, lock: &str, period: Period) -> Option<Excuse> {
-    find(facts, lock, period.0, period)
+    find(facts, lock, period.from, period)
 }
 
-/// The lock was requested at `since`, and must have been taken in the `recent` period.
+/// Returns the excuse for a lock that was requested at `since`, and taken from its holder in the
+/// `recent` period.
 fn find(facts: &Facts<'_>, lock: &str, since: Micros, recent: Period) -> Option<Excuse> {
     let faults = &facts.faults;
+    let since_request = Period::new(since, recent.to);
+
     if is_freed(facts, lock, since, recent) {
         Some(Excuse::ForcedRelease)
     } else if faults.any(Effect::ClockJump, recent) {
@@ -29,35 +33,51 @@ fn find(facts: &Facts<'_>, lock: &str, since: Micros, recent: Period) -> Option<
         Some(Excuse::PausedLeader)
     } else if faults.any(Effect::UndetectedLoss, recent) {
         Some(Excuse::UndetectedLoss)
-    } else if faults.any(Effect::Emptied, recent) && is_total_loss(facts, (since, recent.1)) {
+    } else if faults.any(Effect::Emptied, recent) && is_total_loss(facts, since_request) {
         Some(Excuse::TotalLoss)
     } else {
         None
     }
 }
 
+/// Whether an operator's forced release can have freed the lock in the `recent` period. The holder
+/// requested the lock at `since`.
 fn is_freed(facts: &Facts<'_>, lock: &str, since: Micros, recent: Period) -> bool {
-    let faults = &facts.faults;
-    faults.during(Effect::ForcedRelease, (since, recent.1)).any(|command| {
-        // A stall can delay the request beyond the end of the command.
-        let period = (command.from, command.to);
-        let delays =
-            faults.during(Effect::Stall, period).chain(faults.during(Effect::Latency, period));
-        let own_delays = delays.filter(|delay| delay.affects(command.recorder));
-        let end = own_delays.map(|delay| delay.to).fold(command.to, Ord::max);
-
+    for command in facts.faults.during(Effect::ForcedRelease, Period::new(since, recent.to)) {
         // However late the request runs, it only frees the holder that the command read at its start.
-        command.fault.lock.as_deref() == Some(lock) && command.from >= since && end >= recent.0
-    })
+        let targets_holder = command.fault.lock.as_deref() == Some(lock) && command.from >= since;
+        if targets_holder && latest_execution(facts, command) >= recent.from {
+            return true;
+        }
+    }
+    false
+}
+
+/// Returns the latest time at which a node can execute the request of `command`. A stall or latency
+/// can delay it beyond the end of the command.
+fn latest_execution(facts: &Facts<'_>, command: &Span) -> Micros {
+    let mut latest = command.to;
+    for effect in [Effect::Stall, Effect::Latency] {
+        for delay in facts.faults.during(effect, command.period()) {
+            if delay.affects(command.recorder) {
+                latest = latest.max(delay.to);
+            }
+        }
+    }
+    latest
 }
 
 /// Whether every node was emptied, and a client that had seen none of them before connected.
 fn is_total_loss(facts: &Facts<'_>, period: Period) -> bool {
-    let emptied: Vec<_> = facts.faults.during(Effect::Emptied, period).collect();
-    let first = emptied.iter().map(|span| span.from).min().unwrap_or_default();
-    let is_new = |life: &Life| life.ready >= first && life.from <= period.1;
+    if facts.history.plan.setting == Setting::ExistingFleet {
+        return false;
+    }
 
-    facts.history.plan.setting != Setting::ExistingFleet
-        && facts.faults.cover_all_nodes(emptied.into_iter())
-        && facts.faults.lives.values().any(is_new)
+    let faults = &facts.faults;
+    let losses: Vec<_> = faults.during(Effect::Emptied, period).collect();
+    let first_loss_at = losses.iter().map(|loss| loss.from).min().unwrap_or_default();
+    let has_new_client =
+        faults.lives.values().any(|life| life.ready >= first_loss_at && life.from <= period.to);
+
+    has_new_client && faults.cover_all_nodes(losses.into_iter())
 }

@@ -18,6 +18,8 @@ use super::{
 /// A waiter or a leader can outlast the other calls that a dead node has answered.
 const MAX_LATE_RELEASES: usize = 4;
 const MAX_GROWTH_KIB: u64 = 32 * 1024;
+/// A client's shutdown gives up on a node within this time.
+const MAX_SHUTDOWN: Micros = 4 * SECOND;
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings: Vec<_> =
@@ -35,7 +37,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
 /// A violation that the manual permits is still returned, with the excuse that `unless` attaches.
 fn check_entry(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
     let client = entry.client;
-    let period = (entry.at.saturating_sub(facts.ttl), entry.at);
+    let period = Period::new(entry.at.saturating_sub(facts.ttl), entry.at);
     let finding = |rule, text| Finding::new(rule, period, text).of_client(client);
 
     if let Event::Returned { outcome: Outcome::Rejected(error), .. }
@@ -62,7 +64,7 @@ fn check_entry(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
 
     if let Event::Idle { requests: requests @ 1.. } = entry.event {
         let text = format!("client {client} still had {requests} requests or pending releases");
-        let is_in_outage = facts.faults.outages((entry.at, entry.at)).next().is_some();
+        let is_in_outage = facts.faults.outages(Period::instant(entry.at)).next().is_some();
         return Some(finding(Rule::Cleanup, text).unless(is_in_outage.then_some(Excuse::Outage)));
     }
 
@@ -73,24 +75,32 @@ fn check_entry(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
 }
 
 fn should_be_running(facts: &Facts<'_>, client: ClientId, at: Micros) -> bool {
-    let was_killed = facts.faults.during(Effect::Killed, (0, at)).any(|span| span.affects(client));
+    let was_killed =
+        facts.faults.during(Effect::Killed, Period::until(at)).any(|span| span.affects(client));
     let has_stopped = facts.faults.lives.get(&client).is_some_and(|life| life.to <= at);
     !was_killed && !has_stopped
 }
 
+/// Reports the `locks` that were still held at `at`, after all calls had ended.
 fn leftovers(facts: &Facts<'_>, at: Micros, locks: &[String]) -> Option<Finding> {
     let first_lock = locks.first()?;
 
-    // A stall can hold back the last request of a client that has died meanwhile.
-    let expiry = at.saturating_sub(micros(facts.history.profile.expiry));
-    let stalls = facts.faults.during(Effect::Stall, (expiry, at));
-    let recent = (stalls.map(|span| span.from).fold(expiry, Ord::min), at);
+    // A key that was abandoned before this time has expired.
+    let unexpired_since = at.saturating_sub(micros(facts.history.profile.expiry));
+
+    // A stall can hold back the last request of a client that has died meanwhile, so the faults
+    // since the start of that stall count too.
+    let mut from = unexpired_since;
+    for stall in facts.faults.during(Effect::Stall, Period::new(unexpired_since, at)) {
+        from = from.min(stall.from);
+    }
+    let recent = Period::new(from, at);
+
     let excuse = if may_leave_a_key(facts, recent) {
         Some(Excuse::ExpiringKey)
     } else {
         set_back(facts, at)
     };
-
     let text = format!("{locks:?} were still held after all calls had ended");
     Some(Finding::new(Rule::Cleanup, recent, text).of_lock(first_lock).unless(excuse))
 }
@@ -98,8 +108,10 @@ fn leftovers(facts: &Facts<'_>, at: Micros, locks: &[String]) -> Option<Finding>
 /// Whether a fault in the period can leave a key that no client releases.
 fn may_leave_a_key(facts: &Facts<'_>, period: Period) -> bool {
     let faults = &facts.faults;
-    let effects = [Effect::Killed, Effect::Reordering, Effect::LostLocks];
-    if effects.into_iter().any(|effect| faults.any(effect, period)) {
+    if faults.any(Effect::Killed, period)
+        || faults.any(Effect::Reordering, period)
+        || faults.any(Effect::LostLocks, period)
+    {
         return true;
     }
 
@@ -109,13 +121,17 @@ fn may_leave_a_key(facts: &Facts<'_>, period: Period) -> bool {
         return true;
     }
 
-    // A client's shutdown gives up on a node after a few seconds.
-    facts.entries().any(|entry| {
-        let shutdown = (entry.at.saturating_sub(4 * SECOND), entry.at);
-        matches!(entry.event, Event::Exited { .. })
-            && (period.0..period.1).contains(&entry.at)
-            && faults.outages(shutdown).any(|span| span.affects(entry.client))
-    })
+    // A client that shuts down during an outage gives up on its releases.
+    for entry in facts.entries() {
+        let is_exit = matches!(entry.event, Event::Exited { .. });
+        if is_exit && (period.from..period.to).contains(&entry.at) {
+            let shutdown = Period::new(entry.at.saturating_sub(MAX_SHUTDOWN), entry.at);
+            if faults.outages(shutdown).any(|outage| outage.affects(entry.client)) {
+                return true;
+            }
+        }
+    }
+    false
 }
 
 /// Compares each client's last sample of its memory with its first.
@@ -132,7 +148,8 @@ fn growth(facts: &Facts<'_>) -> Vec<Finding> {
         let [(from, first), .., (to, last)] = samples[..] else { continue };
         if last > first + MAX_GROWTH_KIB {
             let text = format!("the memory of client {client} grew from {first} KiB to {last} KiB");
-            findings.push(Finding::new(Rule::Cleanup, (from, to), text).of_client(client));
+            findings
+                .push(Finding::new(Rule::Cleanup, Period::new(from, to), text).of_client(client));
         }
     }
     findings
@@ -155,7 +172,8 @@ fn backlog(facts: &Facts<'_>) -> Option<Finding> {
                 "the pending releases for dead node {node} grew from {first} to {releases}"
             );
             return Some(
-                Finding::new(Rule::Cleanup, (from, entry.at), text).of_client(entry.client),
+                Finding::new(Rule::Cleanup, Period::new(from, entry.at), text)
+                    .of_client(entry.client),
             );
         }
     }

@@ -65,30 +65,42 @@ fn check_endings(facts: &Facts<'_>) -> Vec<Finding> {
 
 fn stray_work(hold: &Hold<'_>, at: Micros) -> Finding {
     let text = format!("the token of hold {:?} was not cancelled when it ended", hold.id);
-    Finding::new(Rule::WorkEndsWithGuard, (hold.granted_at, at), text).of_lock(hold.lock)
+    Finding::new(Rule::WorkEndsWithGuard, Period::new(hold.granted_at, at), text).of_lock(hold.lock)
 }
 
 /// Finds a holder that a confirmed release should have revealed.
 fn hidden_holder(facts: &Facts<'_>, hold: &Hold<'_>) -> Option<Finding> {
-    let later =
-        &facts.holds[facts.holds.partition_point(|other| other.granted_at <= hold.granted_at)..];
-    let mut during = later.iter().take_while(|other| other.granted_at < hold.work_ended);
-    let other = during.find(|other| other.lock == hold.lock && other.was_ever_valid())?;
+    if hold.mode != Mode::Exclusive {
+        return None;
+    }
 
-    let period = (hold.requested_at.min(other.requested_at), hold.work_ended);
-    let excuse =
-        taken_from(facts, hold, other.granted_at).or(taken_from(facts, other, other.granted_at));
+    // Find a valid hold of the same lock that began during the work.
+    let first_later = facts.holds.partition_point(|other| other.granted_at <= hold.granted_at);
+    let other = facts.holds[first_later..]
+        .iter()
+        .take_while(|other| other.granted_at < hold.work_ended)
+        .find(|other| other.lock == hold.lock && other.was_ever_valid())?;
+
+    // A fault can have taken the lock from either holder.
+    let overlap_began = other.granted_at;
+    let excuse = taken_from(facts, hold, overlap_began).or(taken_from(facts, other, overlap_began));
+
+    let first_requested_at = hold.requested_at.min(other.requested_at);
+    let period = Period::new(first_requested_at, hold.work_ended);
     let text =
         format!("{:?} released {} with Ok after {:?} had held it", hold.id, hold.lock, other.id);
-    let finding = Finding::new(Rule::ReleaseResult, period, text).of_lock(hold.lock);
-    (hold.mode == Mode::Exclusive).then(|| finding.unless(excuse))
+    Some(Finding::new(Rule::ReleaseResult, period, text).of_lock(hold.lock).unless(excuse))
 }
 
-/// In real time, the process can be paused between the call's return and its record.
+/// Reports a guard that had expired when its call returned.
 fn expired_grant(facts: &Facts<'_>, hold: &Hold<'_>) -> Option<Finding> {
+    // In real time, the process can be paused between the call's return and its record.
+    if !facts.history.profile.is_virtual {
+        return None;
+    }
+
     let text = format!("client {} received an expired guard for {}", hold.client(), hold.lock);
-    let finding = Finding::new(Rule::ValidGrant, (hold.requested_at, hold.granted_at), text);
-    facts.history.profile.is_virtual.then(|| finding.of_lock(hold.lock))
+    Some(Finding::new(Rule::ValidGrant, hold.acquisition(), text).of_lock(hold.lock))
 }
 
 /// Reports `hold` if its mode forbids sharing the lock with `others`, the holds of the same lock
@@ -105,7 +117,7 @@ pub(super) fn overlap(facts: &Facts<'_>, others: &[&Hold<'_>], hold: &Hold<'_>) 
 
     let first_requested_at =
         others.iter().map(|other| other.requested_at).fold(hold.requested_at, Ord::min);
-    let period = (first_requested_at, hold.granted_at);
+    let period = Period::new(first_requested_at, hold.granted_at);
     let ids: Vec<_> = others.iter().map(|other| other.id).collect();
     let text = format!("{} was granted to {:?} while {ids:?} held it", hold.lock, hold.id);
 
@@ -126,12 +138,17 @@ fn excuse_overlap(
     // where each client detects a loss and waits out the quarantine by itself.
     let had_to_detect_loss = facts.history.profile.has_local_quarantine
         && facts.faults.witnessed_losses(hold.client(), period);
-    let is_acceptable = |excuse: &Excuse| !(*excuse == Excuse::TotalLoss && had_to_detect_loss);
 
     // Look for a fault that may have taken the lock from one of the holders. That includes the new
     // holder, whose first votes a fault can expire before its grant.
-    let holders = others.iter().copied().chain([hold]);
-    holders.filter_map(|holder| taken_from(facts, holder, hold.granted_at)).find(is_acceptable)
+    for holder in others.iter().copied().chain([hold]) {
+        match taken_from(facts, holder, hold.granted_at) {
+            Some(Excuse::TotalLoss) if had_to_detect_loss => {}
+            Some(excuse) => return Some(excuse),
+            None => {}
+        }
+    }
+    None
 }
 
 /// Reports `hold` if its fencing token does not exceed that of `previous`, the same lock's
@@ -144,7 +161,7 @@ fn stale_token(facts: &Facts<'_>, previous: &Hold<'_>, hold: &Hold<'_>) -> Optio
     }
 
     let first_requested_at = previous.requested_at.min(hold.requested_at);
-    let period = (first_requested_at, hold.granted_at);
+    let period = Period::new(first_requested_at, hold.granted_at);
     let excuse = excuse_stale_token(facts, previous, hold, period);
     let text = format!("token {later} of {} followed token {earlier}", hold.lock);
     Some(Finding::new(Rule::IncreasingTokens, period, text).of_lock(hold.lock).unless(excuse))
@@ -165,7 +182,7 @@ fn excuse_stale_token(
 
     // After a detected data loss, tokens restart from the current time. They therefore still
     // increase, unless a clock was changed too.
-    let before_grant = (0, hold.granted_at);
+    let before_grant = Period::until(hold.granted_at);
     let was_clock_changed = faults.any(Effect::ClockSetBack, before_grant)
         || faults.any(Effect::ClockJump, before_grant);
     if was_clock_changed && is_token_lost(facts, previous, period) {
@@ -183,7 +200,7 @@ fn excuse_stale_token(
 /// Whether the nodes that lost the token, and those that missed it, leave no quorum.
 fn is_token_lost(facts: &Facts<'_>, hold: &Hold<'_>, period: Period) -> bool {
     let faults = &facts.faults;
-    let missed = faults.absences(hold.client(), (hold.requested_at, hold.granted_at));
+    let missed = faults.absences(hold.client(), hold.acquisition());
     faults.any(Effect::LostRecords, period)
         && faults.leave_no_quorum(faults.during(Effect::LostRecords, period).chain(missed))
 }

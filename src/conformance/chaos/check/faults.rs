@@ -8,9 +8,30 @@ use super::super::{
 };
 
 const MIN_RECONNECTION: Micros = SECOND / 2;
+/// How long the quarantine at the start of a new deployment may delay its first clients.
+const MAX_BOOTSTRAP: Micros = 70 * SECOND;
 
 /// The start and the end of a period, both inclusive.
-pub(super) type Period = (Micros, Micros);
+#[derive(Clone, Copy, Debug)]
+pub(in super::super) struct Period {
+    pub(in super::super) from: Micros,
+    pub(in super::super) to: Micros,
+}
+
+impl Period {
+    pub(super) fn new(from: Micros, to: Micros) -> Self {
+        Self { from, to }
+    }
+
+    /// Returns the period from the start of the history until `to`.
+    pub(super) fn until(to: Micros) -> Self {
+        Self { from: 0, to }
+    }
+
+    pub(super) fn instant(at: Micros) -> Self {
+        Self { from: at, to: at }
+    }
+}
 
 #[derive(Clone, Debug)]
 pub(in super::super) struct Span {
@@ -22,8 +43,12 @@ pub(in super::super) struct Span {
 }
 
 impl Span {
-    pub(in super::super) fn overlaps(&self, (from, to): Period) -> bool {
-        self.from <= to && from <= self.to
+    pub(in super::super) fn period(&self) -> Period {
+        Period::new(self.from, self.to)
+    }
+
+    pub(in super::super) fn overlaps(&self, period: Period) -> bool {
+        self.from <= period.to && period.from <= self.to
     }
 
     /// Returns the end of the fault and of the reconnection, whose backoff grows up to `limit`.
@@ -31,7 +56,9 @@ impl Span {
         if self.is_observed() {
             return self.to;
         }
-        self.to + (self.to - self.from + MIN_RECONNECTION).min(limit)
+        let duration = self.to - self.from;
+        let backoff = (duration + MIN_RECONNECTION).min(limit);
+        self.to + backoff
     }
 
     /// Whether a client reported this stall, as opposed to the runner injecting it.
@@ -91,21 +118,27 @@ impl Faults {
         Some(Span { to, ..span.clone() })
     }
 
+    /// Returns the latest time at which the quarantine after `span` can end.
+    ///
     /// The quarantine needs a client to begin and end it, and a later fault of its node can prolong it.
     fn end_of_quarantine(&self, span: &Span) -> Micros {
         let recovery = self.reconnection + self.quarantine;
         let mut end = span.to + recovery;
 
         for later in &self.spans {
-            if later.to <= span.to || later.from > end {
+            let overlaps_recovery = later.to > span.to && later.from <= end;
+            if !overlaps_recovery {
                 continue;
             }
+
             let shares_a_node =
                 later.fault.nodes.iter().any(|node| span.fault.nodes.contains(node));
-            let prolongs = shares_a_node && !self.is_harmless(later);
-            let resumes = if prolongs { Some(later.to) } else { self.next_start(later.from) };
-            if let Some(resumes) = resumes {
-                end = end.max(resumes + recovery);
+            if shares_a_node && !self.is_harmless(later) {
+                // The recovery starts over after the later fault.
+                end = end.max(later.to + recovery);
+            } else if let Some(client_started_at) = self.next_start(later.from) {
+                // No client was running, so the recovery starts over with the next one.
+                end = end.max(client_started_at + recovery);
             }
         }
         end
@@ -117,10 +150,12 @@ impl Faults {
             && self.lives.values().any(|life| life.from <= span.from && span.to < life.to)
     }
 
-    /// If no client is running at this time, returns when the next one starts.
+    /// Returns when the next client starts, or `None` if one is running at `at` or none follows.
     fn next_start(&self, at: Micros) -> Option<Micros> {
-        let starts = self.lives.values().filter(|life| life.to > at).map(|life| life.from);
-        starts.min().filter(|start| *start > at)
+        let earliest_start =
+            self.lives.values().filter(|life| life.to > at).map(|life| life.from).min()?;
+        let is_running = earliest_start <= at;
+        if is_running { None } else { Some(earliest_start) }
     }
 
     pub(super) fn during(&self, effect: Effect, period: Period) -> impl Iterator<Item = &Span> {
@@ -150,12 +185,13 @@ impl Faults {
         self.spans.iter().filter(move |span| {
             (span.fault.has(Effect::Stall) || span.fault.has(Effect::Latency))
                 && span.affects(client)
-                && span.from <= period.1
-                && period.0 <= span.reconnected(self.reconnection)
+                && span.from <= period.to
+                && period.from <= span.reconnected(self.reconnection)
         })
     }
 
-    /// Returns those faults, and the quarantines. Their nodes can have missed a write of the client.
+    /// Returns the faults whose nodes can have missed a write of the client: its delays, and the
+    /// quarantines.
     pub(super) fn absences(&self, client: ClientId, period: Period) -> impl Iterator<Item = &Span> {
         let quarantines = self.outages(period).filter(|span| span.fault.has(Effect::Quarantine));
         self.delays(client, period).chain(quarantines)
@@ -179,20 +215,26 @@ impl Faults {
     /// Whether the client must have been able to acquire locks throughout the period.
     pub(super) fn is_calm(&self, client: ClientId, period: Period) -> bool {
         let Some(life) = self.lives.get(&client) else { return false };
-        // A new deployment can start with a quarantine.
-        let max_start = if self.is_first(life) { 70 * SECOND } else { 0 } + self.reconnection;
-        life.ready.min(life.from + max_start) <= period.0
-            && period.1 <= life.to
-            && !self.leave_no_quorum(self.outages(period).filter(|span| span.affects(client)))
+
+        // A client must work from its first grant, or once it has had enough time to start.
+        let bootstrap = if self.is_first(life) { MAX_BOOTSTRAP } else { 0 };
+        let ready_by = life.ready.min(life.from + bootstrap + self.reconnection);
+        let is_running_throughout = ready_by <= period.from && period.to <= life.to;
+        if !is_running_throughout {
+            return false;
+        }
+
+        !self.leave_no_quorum(self.outages(period).filter(|span| span.affects(client)))
     }
 
+    /// Whether the client started before any client had acquired a lock.
     fn is_first(&self, life: &Life) -> bool {
         self.lives.values().all(|other| other.ready >= life.from)
     }
 
     /// Whether the client may have been unable to complete a request at some time in the period.
     pub(super) fn is_disturbed(&self, client: ClientId, period: Period) -> bool {
-        self.lives.get(&client).is_none_or(|life| life.to <= period.1)
+        self.lives.get(&client).is_none_or(|life| life.to <= period.to)
             || self.outages(period).any(|span| span.affects(client))
     }
 
@@ -203,16 +245,23 @@ impl Faults {
         margin: Micros,
         period: Period,
     ) -> Micros {
-        let edges = spans.iter().flat_map(|span| [span.from, span.reconnected(margin)]);
-        let edges: BTreeSet<_> = edges.map(|edge| edge.clamp(period.0, period.1)).collect();
+        // Cut the period wherever a fault begins or its reconnection ends.
+        let mut edges = BTreeSet::new();
+        for span in spans {
+            edges.insert(span.from.clamp(period.from, period.to));
+            edges.insert(span.reconnected(margin).clamp(period.from, period.to));
+        }
 
+        // The same faults are active from one edge to the next.
+        let Some(mut from) = edges.pop_first() else { return 0 };
         let mut total = 0;
-        for (from, to) in edges.iter().zip(edges.iter().skip(1)) {
+        for to in edges {
             let active =
-                spans.iter().filter(|span| (span.from..span.reconnected(margin)).contains(from));
+                spans.iter().filter(|span| (span.from..span.reconnected(margin)).contains(&from));
             if self.leave_no_quorum(active.copied()) {
                 total += to - from;
             }
+            from = to;
         }
         total
     }

@@ -30,7 +30,7 @@ const REQUESTS_PER_CALL: usize = 3;
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
     let nodes = facts.history.profile.nodes;
-    let stalls = facts.faults.during(Effect::Stall, (0, Micros::MAX));
+    let stalls = facts.faults.during(Effect::Stall, Period::until(Micros::MAX));
     stalls
         .filter(|span| span.fault.client.is_none() && span.fault.nodes.len() == nodes)
         .filter_map(|outage| flood(facts, outage))
@@ -41,14 +41,15 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
 /// part of the outage after `SLOWDOWN` counts.
 fn flood(facts: &Facts<'_>, outage: &Span) -> Option<Finding> {
     let backoff_period = outage.from + SLOWDOWN..outage.to;
-    let entries = || facts.entries().filter(|entry| backoff_period.contains(&entry.at));
+    let entries: Vec<_> =
+        facts.entries().filter(|entry| backoff_period.contains(&entry.at)).collect();
 
     // If the servers still grant locks, the clients need not slow down.
-    if entries().any(|entry| entry.event.is_granted_probe()) {
+    if entries.iter().any(|entry| entry.event.is_granted_probe()) {
         return None;
     }
 
-    let (period, requests) = measure_requests(entries())?;
+    let (period, requests) = measure_requests(&entries)?;
 
     // The limit does not apply during another injected stall, which can make the clients reconnect
     // and resend their requests.
@@ -60,7 +61,7 @@ fn flood(facts: &Facts<'_>, outage: &Span) -> Option<Finding> {
     }
 
     let returned_calls =
-        entries().filter(|entry| matches!(entry.event, Event::Returned { .. })).count();
+        entries.iter().filter(|entry| matches!(entry.event, Event::Returned { .. })).count();
     let limit = request_limit(facts, outage, period, returned_calls)?;
     if requests <= limit {
         return None;
@@ -72,26 +73,27 @@ fn flood(facts: &Facts<'_>, outage: &Span) -> Option<Finding> {
 
 /// Returns the period from the first sample of the servers' request counter to the last, and the
 /// number of requests in it. Returns `None` if `entries` has fewer than two samples.
-fn measure_requests<'a>(entries: impl Iterator<Item = &'a Entry>) -> Option<(Period, u64)> {
-    let mut samples = entries.filter_map(|entry| {
+fn measure_requests(entries: &[&Entry]) -> Option<(Period, u64)> {
+    let mut samples = entries.iter().filter_map(|entry| {
         let Event::Requests(total) = entry.event else { return None };
         Some((entry.at, total))
     });
     let (from, first_total) = samples.next()?;
-    let (to, last_total) = samples.last()?;
-    Some(((from, to), last_total.saturating_sub(first_total)))
+    let (to, last_total) = samples.next_back()?;
+    Some((Period::new(from, to), last_total.saturating_sub(first_total)))
 }
 
-/// Returns how many requests the nodes may receive in total during `from..to`, a part of `outage`.
+/// Returns how many requests the nodes may receive in total during `period`, a part of `outage`.
 /// `returned_calls` counts the clients' finished API calls. Returns `None` if an integer conversion
 /// fails.
 fn request_limit(
     facts: &Facts<'_>,
     outage: &Span,
-    (from, to): Period,
+    period: Period,
     returned_calls: usize,
 ) -> Option<u64> {
     let History { plan, profile, .. } = facts.history;
+    let Period { from, to } = period;
     let held_locks =
         facts.holds.iter().filter(|hold| hold.granted_at < to && hold.held_until > from).count();
     let client_lives = facts.faults.lives.values();
@@ -119,7 +121,8 @@ fn request_limit(
     let expiry = to.min(outage.from + facts.ttl);
     one_off += membership_locks * RENEWALS_PER_SECOND * seconds_between(from, expiry)?;
 
-    u64::try_from((per_second * seconds_between(from, to)? + one_off) * profile.nodes).ok()
+    let per_node = per_second * seconds_between(from, to)? + one_off;
+    u64::try_from(per_node * profile.nodes).ok()
 }
 
 /// Rounds up, and returns 0 if `to` is not later than `from`.

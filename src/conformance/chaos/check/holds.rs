@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::super::history::{ClientId, Event, History, Id, Micros, Mode, micros};
+use super::{
+    super::history::{ClientId, Event, History, Id, Micros, Mode, micros},
+    faults::Period,
+};
 
 #[derive(Clone, Debug)]
 pub(in super::super) struct Hold<'a> {
@@ -20,15 +23,27 @@ pub(in super::super) struct Hold<'a> {
     pub(super) work_ended: Micros,
     /// The latest promised end of the validity.
     pub(super) valid_until: Micros,
-    /// When the guard made each promise, and the promised end.
-    promises: Vec<(Micros, Micros)>,
+    /// The promises of the grant and of each renewal, oldest first.
+    promises: Vec<Promise>,
     /// When the holder noticed that the lock was lost.
     pub(in super::super) lost: Option<Micros>,
+}
+
+/// A guard's report of how long it is valid.
+#[derive(Clone, Copy, Debug)]
+struct Promise {
+    made_at: Micros,
+    until: Micros,
 }
 
 impl Hold<'_> {
     pub(in super::super) fn client(&self) -> ClientId {
         self.id.0
+    }
+
+    /// Returns the period from the request of the lock to its grant.
+    pub(super) fn acquisition(&self) -> Period {
+        Period::new(self.requested_at, self.granted_at)
     }
 
     pub(super) fn was_ever_valid(&self) -> bool {
@@ -37,9 +52,13 @@ impl Hold<'_> {
 
     /// Returns a time just before the last grant or renewal that the holder had recorded by `at`.
     pub(super) fn confirmed_before(&self, at: Micros, ttl: Micros) -> Micros {
-        let promise = self.promises.iter().rfind(|(made, _)| *made <= at);
-        let until = promise.map_or(0, |(_, until)| *until);
-        until.saturating_sub(ttl * 11 / 10).max(self.requested_at)
+        let Some(promise) = self.promises.iter().rfind(|promise| promise.made_at <= at) else {
+            return self.requested_at;
+        };
+
+        // A promise ends one TTL, minus the drift, after its request. A tenth of the TTL covers the drift.
+        let ttl_with_margin = ttl + ttl / 10;
+        promise.until.saturating_sub(ttl_with_margin).max(self.requested_at)
     }
 
     /// Returns a time just before the attempt that was granted, which excludes the wait for the lock.
@@ -50,7 +69,9 @@ impl Hold<'_> {
     /// Returns a time just before each successful renewal was requested.
     pub(super) fn renewal_requests(&self, ttl: Micros) -> impl Iterator<Item = Micros> {
         // A renewal promises the TTL minus at least 1% of drift.
-        self.promises.iter().skip(1).map(move |(_, until)| until.saturating_sub(ttl * 99 / 100))
+        let max_validity = ttl * 99 / 100;
+        let renewals = self.promises.iter().skip(1);
+        renewals.map(move |renewal| renewal.until.saturating_sub(max_validity))
     }
 
     /// Applies an event that followed the grant.
@@ -58,7 +79,7 @@ impl Hold<'_> {
         if let Event::Renewed { until, .. } = *event {
             self.held_until = until;
             self.valid_until = until;
-            self.promises.push((at, until));
+            self.promises.push(Promise { made_at: at, until });
         } else if let Event::Ended { is_lost, .. } = *event {
             self.held_until = self.held_until.min(at);
             self.work_ended = at;
@@ -85,7 +106,7 @@ pub(in super::super) fn holds(history: &History) -> Vec<Hold<'_>> {
 
             // `until` is the end of the validity that the grant promised. The hold and its work end
             // then too, unless a later entry updates them. A killed client records no end.
-            let first_promise = (at, until);
+            let first_promise = Promise { made_at: at, until };
             index_by_id.insert(id, holds.len());
             holds.push(Hold {
                 id,

@@ -59,11 +59,11 @@ fn lost_records<'a>(
 fn with_nearby_losses<'a>(facts: &'a Facts<'_>, loss: &'a Span, period: Period) -> Vec<&'a Span> {
     // The clients copy the records back to a node soon after its quarantine, so an outage that
     // ended more than one TTL before `loss` does not count.
-    let (period_start, period_end) = period;
-    let from = loss.from.saturating_sub(facts.ttl).max(period_start);
-    let to = loss.to.min(period_end);
 
-    let nearby_outages = facts.faults.outages((from, to));
+    let from = loss.from.saturating_sub(facts.ttl).max(period.from);
+    let to = loss.to.min(period.to);
+
+    let nearby_outages = facts.faults.outages(Period::new(from, to));
     nearby_outages.filter(|span| span.fault.has(Effect::LostRecords)).chain([loss]).collect()
 }
 
@@ -107,7 +107,7 @@ fn report_repeat(
     second: &Hold<'_>,
     repeated_at: Micros,
 ) -> Finding {
-    let period = (first.hold.requested_at, repeated_at);
+    let period = Period::new(first.hold.requested_at, repeated_at);
     let excuse = excuse_repeat(facts, first, second);
     let text = format!("{:?} ran {} again after {:?} had", second.id, second.lock, first.hold.id);
     Finding::new(Rule::JobRunsOnce, period, text).of_lock(second.lock).unless(excuse)
@@ -125,7 +125,7 @@ impl Success<'_> {
     /// Returns the period in which the client wrote the completion record.
     fn recording_period(&self) -> Period {
         // `at` precedes the write, unless it is the time of the write's confirmation.
-        (self.hold.work_ended.min(self.at), self.at + SECOND)
+        Period::new(self.hold.work_ended.min(self.at), self.at + SECOND)
     }
 
     /// Whether a fault can have kept the client from writing the completion record.
@@ -133,10 +133,9 @@ impl Success<'_> {
         let faults = &facts.faults;
         let client = self.hold.client();
         let recording = self.recording_period();
-        let (_, recording_end) = recording;
 
         let has_lost_lock = self.hold.lost.is_some();
-        let has_stopped = faults.lives.get(&client).is_none_or(|life| life.to < recording_end);
+        let has_stopped = faults.lives.get(&client).is_none_or(|life| life.to < recording.to);
         has_lost_lock || has_stopped || faults.leave_no_quorum(faults.absences(client, recording))
     }
 }
@@ -160,27 +159,27 @@ fn excuse_repeat(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) -> O
 
     // Otherwise, a fault must have let the second run take the lock before the record was written.
     let earliest_request = first.hold.requested_at.min(second.requested_at);
-    let (_, recorded_by) = first.recording_period();
+    let recorded_by = first.recording_period().to;
     let latest_takeover = second.granted_at.min(recorded_by);
-    broken_during(facts, second.lock, (earliest_request, latest_takeover))
+    broken_during(facts, second.lock, Period::new(earliest_request, latest_takeover))
 }
 
 /// Returns an excuse if data loss can have hidden the completion record of `first` from `second`.
 fn lost_completion(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) -> Option<Excuse> {
     let faults = &facts.faults;
     let recording = first.recording_period();
-    let reading = (second.requested_at, second.granted_at);
-    let between = (recording.0, second.granted_at);
+    let reading = second.acquisition();
+    let between = Period::new(recording.from, second.granted_at);
 
-    // Collect the faults that can have made a node miss the read or the write. If the write was
-    // confirmed (`is_recorded`), a majority stored it. The nodes that missed it then only matter if
-    // `failures`, the data losses and absences since the write, leave no quorum.
-    let failures = faults
-        .during(Effect::LostRecords, between)
-        .chain(faults.absences(second.client(), reading));
-    // `delays` are stalls and latency. `absences` also include quarantines.
+    // Stalls and latency can have made a node miss the read.
     let mut missed: Vec<_> = faults.delays(second.client(), reading).collect();
-    if !first.is_recorded || faults.leave_no_quorum(failures) {
+
+    // If the write was confirmed, a majority stored it. The nodes that missed it then only matter
+    // if the data losses since the write, and the absences during the read, leave no quorum.
+    let losses = faults.during(Effect::LostRecords, between);
+    let absences = faults.absences(second.client(), reading);
+    let has_quorum_failed = faults.leave_no_quorum(losses.chain(absences));
+    if !first.is_recorded || has_quorum_failed {
         missed.extend(faults.absences(first.hold.client(), recording));
     }
 
@@ -191,26 +190,34 @@ fn lost_completion(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) ->
 struct Command {
     call: Call,
     sent_at: Micros,
-    /// When it returned and whether it changed anything, if its result is known.
-    result: Option<(Micros, bool)>,
+    /// `None` if the result is unknown.
+    result: Option<CommandResult>,
+}
+
+#[derive(Clone, Copy)]
+struct CommandResult {
+    returned_at: Micros,
+    has_changed: bool,
 }
 
 impl Command {
     fn may_have_applied(&self, facts: &Facts<'_>) -> bool {
-        let Some((to, has_changed)) = self.result else { return true };
+        let Some(result) = self.result else { return true };
         // After a lost reply, the call's own retry finds the request and can report no change.
-        has_changed || facts.faults.outages((self.sent_at, to)).next().is_some()
+        let call = Period::new(self.sent_at, result.returned_at);
+        result.has_changed || facts.faults.outages(call).next().is_some()
     }
 
     fn has_applied_before(&self, at: Micros) -> bool {
-        self.result.is_some_and(|(to, has_changed)| has_changed && to < at)
+        self.result.is_some_and(|result| result.has_changed && result.returned_at < at)
     }
 
     fn may_apply_after(&self, at: Micros) -> bool {
-        self.result.is_none_or(|(to, _)| to > at)
+        self.result.is_none_or(|result| result.returned_at > at)
     }
 }
 
+/// Returns the operator's commands that made one of `calls`, oldest first.
 fn commands(facts: &Facts<'_>, calls: &[Call]) -> Vec<Command> {
     let mut commands: Vec<Command> = Vec::new();
     for entry in facts.entries() {
@@ -219,11 +226,15 @@ fn commands(facts: &Facts<'_>, calls: &[Call]) -> Vec<Command> {
                 commands.push(Command { call, sent_at: entry.at, result: None });
             }
         } else if let Event::Returned { call, outcome, .. } = &entry.event {
-            let Some(last) = commands.last_mut().filter(|last| last.call == *call) else {
+            let Some(last) = commands.last_mut() else { continue };
+            if last.call != *call {
                 continue;
-            };
+            }
+
             let is_known = matches!(outcome, Outcome::Ok | Outcome::Unchanged);
-            last.result = is_known.then_some((entry.at, *outcome == Outcome::Ok));
+            let result =
+                CommandResult { returned_at: entry.at, has_changed: *outcome == Outcome::Ok };
+            last.result = is_known.then_some(result);
         }
     }
     commands
@@ -256,7 +267,7 @@ fn extra_runs(facts: &Facts<'_>) -> Vec<Finding> {
         if has_trigger {
             unused_triggers.remove(0);
         } else {
-            let since_previous_run = (previous_run_requested_at, run.granted_at);
+            let since_previous_run = Period::new(previous_run_requested_at, run.granted_at);
             findings.push(report_extra_run(facts, run, since_previous_run));
         }
         previous_run_requested_at = run.requested_at;
@@ -288,34 +299,31 @@ fn paused_run(facts: &Facts<'_>, commands: &[Command], run: &Hold<'_>) -> Option
     }
 
     // A pause with an unknown result may not have applied.
-    let (paused_at, _has_changed) = latest.result?;
+    let paused_at = latest.result?.returned_at;
 
     // Allow a run shortly after the pause, because its client may have read the job's records just
     // before it. A fault can delay that run further.
-    let is_delayed = faults.is_disturbed(run.client(), (paused_at, paused_at + START_DELAY));
+    let is_delayed =
+        faults.is_disturbed(run.client(), Period::new(paused_at, paused_at + START_DELAY));
     let grace_period = if is_delayed { facts.ttl } else { START_DELAY };
     if run.granted_at <= paused_at + grace_period {
         return None;
     }
 
-    let period = (latest.sent_at, run.granted_at);
-    let excuse = excuse_lost_pause(facts, run, (latest.sent_at, paused_at));
+    let period = Period::new(latest.sent_at, run.granted_at);
+    let excuse = excuse_lost_pause(facts, run, Period::new(latest.sent_at, paused_at));
     let text = format!("{:?} ran {} although it was paused", run.id, run.lock);
     Some(Finding::new(Rule::PausedJobDoesNotRun, period, text).of_lock(run.lock).unless(excuse))
 }
 
 /// Excuses `run` if the nodes may have lost the pause before the run's client could read it. A
 /// client that has read a pause restores it after a data loss, and so has no excuse.
-fn excuse_lost_pause(
-    facts: &Facts<'_>,
-    run: &Hold<'_>,
-    (pause_sent_at, paused_at): Period,
-) -> Option<Excuse> {
+fn excuse_lost_pause(facts: &Facts<'_>, run: &Hold<'_>, pause_call: Period) -> Option<Excuse> {
     let faults = &facts.faults;
-    let until_run = (pause_sent_at, run.granted_at);
+    let until_run = Period::new(pause_call.from, run.granted_at);
     let may_be_lost = lost_records(facts, until_run, faults.outages(until_run)).is_some();
 
-    let time_to_read = (pause_sent_at, paused_at + START_DELAY);
+    let time_to_read = Period::new(pause_call.from, pause_call.to + START_DELAY);
     let could_read = faults.is_calm(run.client(), time_to_read);
     let may_be_unread = !could_read || faults.any(Effect::LostRecords, time_to_read);
 

@@ -12,6 +12,7 @@ use super::{
         plan::Recipe,
     },
     Facts, Finding, Rule,
+    faults::Period,
 };
 
 /// A comparison of the final accounts with the replies that the clients received.
@@ -41,6 +42,7 @@ impl Audit {
             *entries.entry(name).or_default() += 1;
         }
 
+        // A transfer that counts as lost or invalid here leaves `entries`, so that it counts once.
         for (transfer, stored) in replies {
             let name = Account::transfer_name(transfer);
             let count = entries.get(name.as_str()).copied().unwrap_or_default();
@@ -53,28 +55,32 @@ impl Audit {
                 Stored::Yes => audit.acknowledged += 1,
                 Stored::Stale => {
                     audit.rejected += 1;
-                    audit.invalid += usize::from(entries.remove(name.as_str()).is_some());
+                    let was_stored = entries.remove(name.as_str()).is_some();
+                    if was_stored {
+                        audit.invalid += 1;
+                    }
                 }
                 Stored::Unknown => {}
             }
         }
 
+        // The remaining transfers are invalid if they are stored in part, or more than once.
         audit.invalid += entries.values().filter(|count| **count != 2).count();
         audit
     }
 
-    /// Returns `None` if the history lacks the final accounts.
+    /// Audits the ledger of a history. Returns `None` if the history lacks the final accounts.
     pub fn of(history: &History) -> Option<Self> {
-        let events = || history.entries.iter().map(|entry| &entry.event);
-        let accounts = events().find_map(|event| {
-            let Event::Audited(accounts) = event else { return None };
-            Some(accounts)
-        })?;
-        let replies = events().filter_map(|event| {
-            let Event::Transferred { hold, stored } = *event else { return None };
-            Some((hold, stored))
-        });
-        Some(Self::new(replies, accounts))
+        let mut replies = Vec::new();
+        let mut final_accounts = None;
+        for entry in &history.entries {
+            if let Event::Transferred { hold, stored } = entry.event {
+                replies.push((hold, stored));
+            } else if let Event::Audited(accounts) = &entry.event {
+                final_accounts.get_or_insert(accounts);
+            }
+        }
+        Some(Self::new(replies, final_accounts?))
     }
 
     pub fn is_correct(&self) -> bool {
@@ -116,6 +122,6 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
         Some(audit) => audit.to_string(),
         None => "the accounts could not be read".to_owned(),
     };
-    let finding = Finding::new(Rule::Ledger, (0, history.end()), text);
+    let finding = Finding::new(Rule::Ledger, Period::until(history.end()), text);
     vec![finding.of_lock(&history.plan.lock(Recipe::Ledger))]
 }

@@ -22,6 +22,7 @@ use std::{
     fmt::{self, Write},
 };
 
+use self::faults::Period;
 pub use self::{excuse::Excuse, ledger::Audit};
 pub(super) use self::{
     faults::Faults,
@@ -127,7 +128,8 @@ impl Facts<'_> {
 }
 
 impl Finding {
-    fn new(rule: Rule, (from, to): (Micros, Micros), text: String) -> Self {
+    fn new(rule: Rule, period: Period, text: String) -> Self {
+        let Period { from, to } = period;
         Self { rule, text, excuse: None, from, to, lock: None, client: None }
     }
 

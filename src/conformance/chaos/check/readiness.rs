@@ -13,6 +13,7 @@ use super::{
         plan::Recipe,
     },
     Excuse, Facts, Finding, Rule,
+    faults::Period,
     progress::probe,
     seconds,
 };
@@ -92,7 +93,8 @@ impl ClientState {
 }
 
 impl Disagreement {
-    /// The latest probe lasted from `sent` to `now`.
+    /// Whether the client should have corrected its reading by the end of the latest probe, which
+    /// lasted from `sent` to `now`.
     fn is_too_long(self, sent: Micros, now: Micros) -> bool {
         // If writes time out, so do the two with which a client confirms that.
         let confirmation = (now.saturating_sub(sent) * 2).min(MAX_CONFIRMATION);
@@ -101,7 +103,7 @@ impl Disagreement {
 
     fn finding(self, facts: &Facts<'_>, client: ClientId, now: Micros) -> Option<Finding> {
         let Self { since, is_ready, .. } = self;
-        let period = (since, now);
+        let period = Period::new(since, now);
 
         // A client can record the end of a probe before the pause that delayed it.
         let mut stalls = facts.faults.during(Effect::Stall, period);
@@ -110,7 +112,7 @@ impl Disagreement {
         }
 
         // A server that cannot renew or release is not ready, even if it still grants new names.
-        let reports_a_stall = !is_ready && facts.faults.any(Effect::Stall, (since, since));
+        let reports_a_stall = !is_ready && facts.faults.any(Effect::Stall, Period::instant(since));
         let is_impaired = reports_a_stall || facts.faults.any(Effect::Intermittent, period);
         let excuse = is_impaired.then_some(Excuse::Outage);
 

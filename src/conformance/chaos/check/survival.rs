@@ -14,6 +14,9 @@ use super::{
 
 /// Restoring a key takes several round trips, which can use up a shorter TTL on a slow network.
 const SLOW_RECLAIM: Micros = 3 * SECOND;
+/// The longest reconnection that counts towards a stall, in virtual time and in real time.
+const VIRTUAL_RECONNECTION: Micros = SECOND * 7 / 10;
+const REAL_RECONNECTION: Micros = SECOND * 3 / 2;
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
     if facts.history.plan.setting == Setting::WithoutRenewal {
@@ -24,7 +27,8 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
     for hold in &facts.holds {
         let Some(lost) = hold.lost else { continue };
         let text = format!("{:?} lost {}", hold.id, hold.lock);
-        let finding = Finding::new(Rule::HolderSurvives, (hold.requested_at, lost), text);
+        let finding =
+            Finding::new(Rule::HolderSurvives, Period::new(hold.requested_at, lost), text);
         findings.push(finding.of_lock(hold.lock).unless(excuse(facts, hold, lost)));
     }
     findings
@@ -32,7 +36,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
 
 fn excuse(facts: &Facts<'_>, hold: &Hold<'_>, lost: Micros) -> Option<Excuse> {
     // Only faults since the start of the last successful renewal can have prevented the next one.
-    let recent = (hold.confirmed_before(lost, facts.ttl), lost);
+    let recent = Period::new(hold.confirmed_before(lost, facts.ttl), lost);
 
     if was_revoked(facts, hold, lost) {
         Some(Excuse::Revoked)
@@ -53,7 +57,7 @@ fn excuse(facts: &Facts<'_>, hold: &Hold<'_>, lost: Micros) -> Option<Excuse> {
     }
 }
 
-/// A revocation excuses the loss, but no overlap.
+/// Whether an operator revoked the lock during the hold. That excuses the loss, but no overlap.
 fn was_revoked(facts: &Facts<'_>, hold: &Hold<'_>, lost: Micros) -> bool {
     // During the wait, a revocation concerns the previous holder.
     let period = hold.attempted_at(facts.ttl)..=lost;
@@ -64,54 +68,76 @@ fn was_revoked(facts: &Facts<'_>, hold: &Hold<'_>, lost: Micros) -> bool {
 /// Returns the excuse for a second holder that has restored its own key in a quarantine. Only one of
 /// the two can, so the other loses the lock.
 fn reclaimed_by_rival(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> Option<Excuse> {
-    let has_reclaimed = |rival: &Hold<'_>| {
-        facts.faults.during(Effect::Quarantine, recent).any(|quarantine| {
-            let period = quarantine.from.max(recent.0)..=recent.1;
-            rival.renewal_requests(facts.ttl).any(|at| period.contains(&at))
-        })
-    };
+    for rival in &facts.holds {
+        let is_rival = rival.lock == hold.lock && rival.id != hold.id;
+        if !is_rival || !has_renewed_since_quarantine(facts, rival, recent) {
+            continue;
+        }
 
-    let rivals = facts.holds.iter().filter(|rival| rival.lock == hold.lock && rival.id != hold.id);
-    rivals.filter(|rival| has_reclaimed(rival)).find_map(|rival| {
+        // The loss has the same excuse as the overlap of the two holds.
         let [first, second] =
             if rival.granted_at <= hold.granted_at { [rival, hold] } else { [hold, rival] };
         if first.held_until <= second.granted_at {
-            return None;
+            continue;
         }
-        overlap(facts, &[first], second)?.excuse
+        let excuse = overlap(facts, &[first], second).and_then(|finding| finding.excuse);
+        if excuse.is_some() {
+            return excuse;
+        }
+    }
+    None
+}
+
+/// Whether `hold` requested a successful renewal in `recent`, after a quarantine had begun.
+fn has_renewed_since_quarantine(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool {
+    facts.faults.during(Effect::Quarantine, recent).any(|quarantine| {
+        let since_quarantine = quarantine.from.max(recent.from)..=recent.to;
+        hold.renewal_requests(facts.ttl).any(|at| since_quarantine.contains(&at))
     })
 }
 
 /// Whether one node missed two renewals before its quarantine, so that its vote expired before the
 /// holder could restore it, and the lock then ran out because other nodes stalled.
 fn has_vote_expired_in_outage(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool {
-    let (confirmed_at, lost_at) = recent;
+    let faults = &facts.faults;
+    let lost_at = recent.to;
     if !has_expired(facts, hold, lost_at) {
         return false;
     }
 
-    let faults = &facts.faults;
-    let is_long = |stall: &Span| {
-        stall.to.min(lost_at).saturating_sub(stall.from.max(confirmed_at)) >= facts.ttl / 2
-    };
-    let stalls = || {
-        let all = faults.during(Effect::Stall, recent);
-        all.filter(|stall| !stall.is_observed() && stall.affects(hold.client()) && is_long(stall))
-    };
+    // Collect the injected stalls that affected the holder for at least half a TTL of `recent`.
+    let mut long_stalls = Vec::new();
+    for stall in faults.during(Effect::Stall, recent) {
+        let from = stall.from.max(recent.from);
+        let to = stall.to.min(recent.to);
+        let is_long = to.saturating_sub(from) >= facts.ttl / 2;
+        if is_long && !stall.is_observed() && stall.affects(hold.client()) {
+            long_stalls.push(stall);
+        }
+    }
 
     let until_first_retry = micros(facts.history.profile.quarantine) + retry_time(facts);
-    faults.during(Effect::Quarantine, (hold.granted_at, lost_at)).any(|outage| {
-        let renewals = hold.renewal_requests(facts.ttl);
-        let missed = renewals.filter(|at| (outage.from..=outage.to).contains(at)).count();
+    for outage in faults.during(Effect::Quarantine, Period::new(hold.granted_at, lost_at)) {
         // A node that alone rules out a quorum cannot have missed a successful renewal.
         let is_minority_outage = outage.fault.nodes.len() == 1
             && outage.fault.has(Effect::Stall)
             && !faults.leave_no_quorum([outage].into_iter());
-        is_minority_outage
-            && missed >= 2
-            && lost_at < outage.to + until_first_retry
-            && faults.leave_no_quorum(stalls().chain([outage]))
-    })
+        if !is_minority_outage {
+            continue;
+        }
+
+        let downtime = outage.from..=outage.to;
+        let missed = hold.renewal_requests(facts.ttl).filter(|at| downtime.contains(at)).count();
+        let has_vote_expired = missed >= 2;
+        let was_lost_before_retry = lost_at < outage.to + until_first_retry;
+        if has_vote_expired
+            && was_lost_before_retry
+            && faults.leave_no_quorum(long_stalls.iter().copied().chain([outage]))
+        {
+            return true;
+        }
+    }
+    false
 }
 
 /// The longest delay until a holder repeats a failed renewal.
@@ -122,42 +148,54 @@ fn retry_time(facts: &Facts<'_>) -> Micros {
 /// Whether the validity ended after the holder had been without a quorum for half the TTL.
 fn is_long_stall(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool {
     // This also ensures that `last_chance` starts before it ends.
-    if !has_expired(facts, hold, recent.1) {
+    if !has_expired(facts, hold, recent.to) {
         return false;
     }
 
     let faults = &facts.faults;
     let profile = &facts.history.profile;
+    let client = hold.client();
 
-    let stalls = faults.during(Effect::Stall, recent).filter(|span| span.affects(hold.client()));
-    let stalls: Vec<_> = stalls.collect();
-
-    // Reconnecting counts towards a stall, and so does one retry on a slow network.
-    let margin = if profile.is_virtual { SECOND * 7 / 10 } else { SECOND * 3 / 2 };
+    // Reconnecting counts towards a stall.
+    let stalls: Vec<_> =
+        faults.during(Effect::Stall, recent).filter(|span| span.affects(client)).collect();
+    let margin = if profile.is_virtual { VIRTUAL_RECONNECTION } else { REAL_RECONNECTION };
     let stalled = faults.time_without_quorum(&stalls, margin, recent);
-    let mut latencies = faults.during(Effect::Latency, recent);
-    let is_slow = stalled > 0 && latencies.any(|span| span.affects(hold.client()));
-    let retry = if is_slow { retry_time(facts) } else { 0 };
+
+    // So does one retry on a slow network.
+    let is_slow = faults.during(Effect::Latency, recent).any(|span| span.affects(client));
+    let retry = if stalled > 0 && is_slow { retry_time(facts) } else { 0 };
 
     // A survivable stall can leave only a sixth of the TTL to renew, so a third is always enough.
-    let last_chance = (hold.valid_until.saturating_sub(facts.ttl / 3 + retry), recent.1);
+    let time_to_renew = facts.ttl / 3 + retry;
+    let last_chance = Period::new(hold.valid_until.saturating_sub(time_to_renew), recent.to);
     let had_time_to_renew = faults.time_without_quorum(&stalls, margin, last_chance) == 0;
 
     !had_time_to_renew && stalled + retry >= micros(profile.survivable_stall)
 }
 
-/// Missing replies only end a lock together with its validity.
+/// Whether the validity had ended by `at`, give or take a tenth of the TTL. Missing replies cannot
+/// end a lock earlier.
 fn has_expired(facts: &Facts<'_>, hold: &Hold<'_>, at: Micros) -> bool {
     at + facts.ttl / 10 >= hold.valid_until
 }
 
+/// Whether the holder had to restore its keys over a slow network, within a short TTL.
 fn is_reclaim_too_slow(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool {
+    if facts.ttl >= SLOW_RECLAIM {
+        return false;
+    }
+
+    // Collect the data losses after which the holder could reach no quorum without latency.
     let faults = &facts.faults;
-    let slow_losses = faults.during(Effect::Quarantine, recent).filter(|loss| {
-        let slow = faults.during(Effect::Latency, (loss.from, recent.1));
-        faults.leave_no_quorum(slow.filter(|span| span.affects(hold.client())))
-    });
-    facts.ttl < SLOW_RECLAIM && faults.leave_no_quorum(slow_losses)
+    let mut slow_losses = Vec::new();
+    for loss in faults.during(Effect::Quarantine, recent) {
+        let latencies = faults.during(Effect::Latency, Period::new(loss.from, recent.to));
+        if faults.leave_no_quorum(latencies.filter(|span| span.affects(hold.client()))) {
+            slow_losses.push(loss);
+        }
+    }
+    faults.leave_no_quorum(slow_losses.into_iter())
 }
 
 /// Whether the holder can have lost its lock because some nodes failed while others lacked its key,
@@ -178,10 +216,10 @@ fn has_too_few_keys(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool 
     // A rival that was killed or stalled before the grant can have left its own key on a node,
     // which keeps the holder's key out. That key takes one TTL to expire, and the holder takes
     // another to replace it, so only rivals within two TTLs before the loss count.
-    let (_, lost_at) = recent;
+    let lost_at = recent.to;
     let rivals_since = lost_at.saturating_sub(facts.ttl * 2);
     if rivals_since < hold.granted_at {
-        let before_grant = (rivals_since, hold.granted_at);
+        let before_grant = Period::new(rivals_since, hold.granted_at);
         if faults.has_killed_rival(client, before_grant) {
             // A killed rival can have left its key on any node.
             return true;
@@ -200,7 +238,7 @@ fn has_too_few_keys(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool 
 /// still have been unrepaired during `recent`, from the last grant or renewal to the lock's loss.
 fn missed_or_lost_keys<'a>(facts: &'a Facts<'_>, hold: &Hold<'_>, recent: Period) -> Vec<&'a Span> {
     let faults = &facts.faults;
-    let (confirmed_at, lost_at) = recent;
+    let Period { from: confirmed_at, to: lost_at } = recent;
 
     // Renewals copy the key to a recovered node within one TTL, so faults that ended earlier do not
     // count.
@@ -209,10 +247,10 @@ fn missed_or_lost_keys<'a>(facts: &'a Facts<'_>, hold: &Hold<'_>, recent: Period
     // Only injected faults count. A stall that a client observed itself covers all nodes, so it
     // would always leave no quorum.
     let missed_grants = faults
-        .absences(hold.client(), (hold.requested_at, hold.granted_at))
+        .absences(hold.client(), hold.acquisition())
         .filter(|span| !span.is_observed() && span.to >= unrepaired_since);
     let key_losses = faults
-        .outages((unrepaired_since, lost_at))
+        .outages(Period::new(unrepaired_since, lost_at))
         .filter(|span| span.fault.has(Effect::LostLocks));
     missed_grants.chain(key_losses).collect()
 }
@@ -221,10 +259,18 @@ fn missed_or_lost_keys<'a>(facts: &'a Facts<'_>, hold: &Hold<'_>, recent: Period
 /// only if the validity ran out, because missing replies cannot end a lock earlier.
 fn node_failures<'a>(facts: &'a Facts<'_>, hold: &Hold<'_>, recent: Period) -> Vec<&'a Span> {
     let mut failures: Vec<_> = facts.faults.during(Effect::LostLocks, recent).collect();
-    if has_expired(facts, hold, recent.1) {
-        let stalls = facts.faults.during(Effect::Stall, recent);
-        let stalls = stalls.filter(|span| !span.is_observed() && span.affects(hold.client()));
-        failures.extend(stalls.filter(|span| span.to - span.from > facts.ttl / 4));
+    if !has_expired(facts, hold, recent.to) {
+        return failures;
+    }
+
+    for stall in facts.faults.during(Effect::Stall, recent) {
+        if stall.is_observed() || !stall.affects(hold.client()) {
+            continue;
+        }
+        let is_long = stall.to - stall.from > facts.ttl / 4;
+        if is_long {
+            failures.push(stall);
+        }
     }
     failures
 }

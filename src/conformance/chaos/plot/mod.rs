@@ -97,7 +97,7 @@ fn target(history: &History, fault: &Fault) -> String {
 
 fn outages(history: &History) -> impl Iterator<Item = (ClientId, Micros, Micros)> {
     let series = failed_probes(history).into_iter();
-    series.filter_map(|(client, probes)| Some((client, probes.first()?.0, probes.last()?.1)))
+    series.filter_map(|(client, probes)| Some((client, probes.first()?.from, probes.last()?.to)))
 }
 
 /// Returns a row for the overlaps of any lock, even excused ones, and one for the outages of any client.

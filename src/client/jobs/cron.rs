@@ -115,14 +115,21 @@ impl ZonedCron {
         Ok(parsed)
     }
 
+    /// Returns a warning if cronie would combine the two day fields differently.
     pub(super) fn warning(&self) -> Option<&'static str> {
         let pattern = &self.cron.pattern;
         let matches_either = !pattern.is_dom_wildcard()
             && !pattern.is_dow_wildcard()
             && !pattern.matches_dom_and_dow();
-        // The day of week and the day of month.
-        let mut days = self.text.rsplit(' ').take(3).step_by(2);
-        (matches_either && days.any(|field| field.contains(['*', '?']))).then_some(AMBIGUOUS_DAYS)
+        if !matches_either {
+            return None;
+        }
+
+        // A shorthand such as `@daily` has no day fields.
+        let fields: Vec<_> = self.text.split(' ').collect();
+        let [.., day_of_month, _month, day_of_week] = fields[..] else { return None };
+        let has_wildcard = day_of_month.contains(['*', '?']) || day_of_week.contains(['*', '?']);
+        has_wildcard.then_some(AMBIGUOUS_DAYS)
     }
 
     pub(super) fn after(&self, unix_ms: u64) -> Option<u64> {
@@ -172,15 +179,19 @@ fn parse_period(text: &str, min: Duration) -> Result<Duration, ScheduleError> {
     period.ok_or_else(|| invalid(&format!("it must be at least {min:?}")))
 }
 
+/// Parses a cron expression without a time zone.
 fn parse(expression: &str) -> Result<Cron, String> {
     let mut values = expression.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
-    for (value, (_, max)) in values.iter_mut().rev().zip(FIELDS.into_iter().rev()) {
-        *value = value.split(',').map(|item| rewrite_step(item, max)).collect::<Vec<_>>().join(",");
+    // Pair the values with their fields from the end, because the first field is optional.
+    for (value, (_name, max)) in values.iter_mut().rev().zip(FIELDS.into_iter().rev()) {
+        let items: Vec<_> = value.split(',').map(|item| rewrite_step(item, max)).collect();
+        *value = items.join(",");
     }
+    let rewritten = values.join(" ");
 
     let parse_with = |rule| {
         let parser = CronParser::builder().year(Year::Disallowed).fixed_time_rule(rule).build();
-        parser.parse(&values.join(" ")).map_err(|error| error.to_string())
+        parser.parse(&rewritten).map_err(|error| error.to_string())
     };
     // The matching hours, not their spelling, determine the behaviour at a clock change. A schedule
     // for every hour follows elapsed time, because `SingleValue` does not treat it as fixed.
@@ -227,11 +238,13 @@ fn invalid_field(expression: &str) -> Option<ScheduleError> {
     }
 
     // From the end, because the first field is optional.
-    let fields = FIELDS.into_iter().rev();
-    fields.zip(values.iter().rev()).find_map(|((field, _), value)| {
-        let alone = FIELDS.map(|(other, _)| if other == field { *value } else { "*" });
-        parse(&alone.join(" ")).err().map(|reason| ScheduleError::new(field, value, &reason))
-    })
+    for (value, (field, _max)) in values.into_iter().rev().zip(FIELDS.into_iter().rev()) {
+        let among_wildcards = FIELDS.map(|(other, _max)| if other == field { value } else { "*" });
+        if let Err(reason) = parse(&among_wildcards.join(" ")) {
+            return Some(ScheduleError::new(field, value, &reason));
+        }
+    }
+    None
 }
 
 #[cfg(test)]

@@ -16,22 +16,24 @@ use crate::{
 };
 
 impl Locker {
-    /// Returns `None` if another caller has the lock. The guard has no fencing token if the lock's
-    /// token counter holds other data.
+    /// Acquires a job's lock, or returns `None` if another caller has it. The guard has a fencing
+    /// token, unless the lock's token counter holds other data.
     pub(super) async fn acquire_for_job<G: Guard + From<FencedGuard>>(
         &self,
         name: &str,
         deadline: Moment,
     ) -> Result<Option<G>, AcquireError> {
         // Redis has short timeouts, so even a call that may not wait gets a second attempt.
-        let after_retry =
-            self.clock.now().plus(self.default_params()?.node_timeout.saturating_mul(2));
+        let now = self.clock.now();
+        let two_attempts = self.default_params()?.node_timeout.saturating_mul(2);
+        let after_retry = now.plus(two_attempts);
         let deadline =
             if self.backend.can_split_votes() { deadline.max(after_retry) } else { deadline };
 
         let locker = self.with_reserve();
         match locker.outlast_quarantine::<FencedGuard>(name, deadline).await {
-            // Permissions are no such cause, because an unfenced attempt declares the same keys.
+            // Only an unusable counter is worth a retry without a token. Missing permissions are not,
+            // because an unfenced attempt declares the same keys.
             Err(error) if error.count_failures(NodeFailure::is_foreign_data) > 0 => {
                 tracing::debug!(lock = name, "unusable token counter; retrying without fencing");
                 locker.outlast_quarantine(name, deadline).await
@@ -57,20 +59,25 @@ impl Locker {
         }
     }
 
-    /// Returns `None` if the lock is held, or if the votes are still split after the last tie-break.
+    /// Tries to acquire the lock, and queues briefly whenever the votes are split. Returns `None` if
+    /// the lock is held, or if the votes are still split after the last tie-break.
     async fn break_ties<G: Guard>(
         &self,
         name: &str,
         deadline: Moment,
     ) -> Result<Option<G>, AcquireError> {
         let queue_briefly = LockOptions::new().wait_timeout(self.default_params()?.node_timeout);
-        let mut tie_breaks = TIE_BREAKS;
+        let mut tie_breaks_left = TIE_BREAKS;
         loop {
             match self.acquire_unless_held(name, deadline).await? {
                 Tried::Acquired(guard) => return Ok(Some(guard)),
-                Tried::Tied if tie_breaks > 0 => tie_breaks = tie_breaks.saturating_sub(1),
-                Tried::Tied | Tried::Held => return Ok(None),
+                Tried::Held => return Ok(None),
+                Tried::Tied => {}
             }
+            if tie_breaks_left == 0 {
+                return Ok(None);
+            }
+            tie_breaks_left = tie_breaks_left.saturating_sub(1);
 
             tracing::debug!(lock = name, "queueing briefly to break a tie");
             match self.acquire_as(name, &queue_briefly).await {

@@ -136,17 +136,28 @@ pub(crate) struct KnownPause {
 }
 
 impl KnownPause {
-    /// Returns the state that applies. If that is not `stored`, the servers have lost it.
+    /// Merges the `stored` record into what this replica knows, and returns the state that applies.
+    /// If that is not `stored`, the servers have lost it.
     pub(crate) fn merge(&mut self, stored: JobRequest, now: u64) -> JobRequest {
-        let Self { latest, written_by } = *self;
-        // After a loss, an older client or a corrected clock produces a lower revision.
-        let is_recent = stored.written_at() > written_by && is_plausible(stored.written_at(), now);
-        let is_later = stored.revision >= latest.revision || is_recent;
-        if stored != latest && is_later {
+        let known = self.latest;
+
+        // Revisions order the records. After a loss, however, an older client or a corrected clock
+        // produces a lower revision, so the time of the write counts too.
+        let written_at = stored.written_at();
+        let was_written_later = written_at > self.written_by && is_plausible(written_at, now);
+        let supersedes_known = stored.revision >= known.revision || was_written_later;
+
+        if stored != known && supersedes_known {
             // A resumption that found no pause keeps an earlier time, and would allow catching up.
-            let has_missed =
-                latest.is_open() && !stored.is_open() && stored.unix_ms < latest.unix_ms;
-            self.latest = if has_missed { stored.close(stored.revision.min(now)) } else { stored };
+            // Its revision shows when it was written.
+            let is_resumption = known.is_open() && !stored.is_open();
+            let has_missed_pause = is_resumption && stored.unix_ms < known.unix_ms;
+            if has_missed_pause {
+                let resumed_at = stored.revision.min(now);
+                self.latest = stored.close(resumed_at);
+            } else {
+                self.latest = stored;
+            }
             self.written_by = self.latest.written_at();
         }
 
@@ -171,12 +182,17 @@ impl KnownTrigger {
 
         // After a loss, a new request also has a lower revision.
         let is_outdated = stored.precedes(self.closed) && stored.unix_ms <= self.closed_by;
-        if !stored.is_open() && !is_outdated && stored != self.closed {
+        if stored.is_open() {
+            // An outdated request has already been started or withdrawn.
+            return if is_outdated { self.closed } else { stored };
+        }
+
+        // Remember the latest record that closed a request.
+        if !is_outdated && stored != self.closed {
             self.closed = stored;
             self.closed_by = stored.unix_ms.min(now);
         }
-
-        if stored.is_open() && is_outdated { self.closed } else { stored }
+        stored
     }
 }
 

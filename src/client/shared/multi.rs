@@ -1,8 +1,12 @@
 //! All-or-nothing acquisition of multiple locks.
 
-use std::{borrow::Borrow, iter, pin::pin, time::Duration};
+use std::{borrow::Borrow, pin::pin, time::Duration};
 
-use futures::{FutureExt, StreamExt, future::join_all, stream::FuturesUnordered};
+use futures::{
+    FutureExt, StreamExt,
+    future::join_all,
+    stream::{FuturesOrdered, FuturesUnordered},
+};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -68,8 +72,13 @@ impl<G: Borrow<LockGuard> + Into<LockGuard>> AllGuard<G> {
     #[must_use]
     pub fn cancellation_token(&self) -> CancellationToken {
         self.losses().for_each(LossSignal::add_worker);
-        let listeners = self.losses().map(LossSignal::listeners);
-        listeners.fold(CancellationToken::new(), |token, lock| lock.share(token)).child_token()
+
+        // All locks cancel one shared token. `share` returns the token of an earlier call, if any.
+        let mut shared = CancellationToken::new();
+        for loss in self.losses() {
+            shared = loss.listeners().share(shared);
+        }
+        shared.child_token()
     }
 
     /// Runs `work` and returns its output, or cancels it if any of the locks is lost.
@@ -115,8 +124,18 @@ impl<G: Borrow<LockGuard> + Into<LockGuard>> AllGuard<G> {
     /// Cancel safe: the releases continue in the background.
     pub async fn release(self) -> Result<(), ReleaseError> {
         let releases = self.guards.into_iter().map(|guard| guard.into().release());
-        let errors = join_all(releases).boxed().await.into_iter().filter_map(Result::err);
-        errors.max_by_key(ReleaseError::is_lost).map_or(Ok(()), Err)
+        let results = join_all(releases).boxed().await;
+
+        // Return the last loss or, if there is none, the last error.
+        let mut outcome = Ok(());
+        for result in results {
+            let Err(error) = result else { continue };
+            let has_earlier_loss = outcome.as_ref().is_err_and(ReleaseError::is_lost);
+            if error.is_lost() || !has_earlier_loss {
+                outcome = Err(error);
+            }
+        }
+        outcome
     }
 }
 
@@ -254,8 +273,11 @@ impl Locker {
             let next = self.acquire_or_explain::<G>(name, &params).await;
             held.push(next.map_err(|error| error.waited(began.elapsed()))?);
 
-            // Without a wait, two callers with overlapping sets could both be refused.
-            if let ([_], [_, rest @ ..], false) = (&held[..], names, began.elapsed() >= wait) {
+            // After the first lock, try all others at once. A call that cannot wait must not, because
+            // two callers with overlapping sets could then both be refused.
+            let may_wait = began.elapsed() < wait;
+            if held.len() == 1 && may_wait {
+                let rest = names.get(1..).unwrap_or_default();
                 held.extend(self.take_free_prefix::<G>(rest, defaults).boxed().await);
             }
 
@@ -281,21 +303,36 @@ impl Locker {
     /// Tries the locks concurrently, and keeps those before the first failure. The later ones are
     /// released, so that the caller never waits for a lock while it holds a later one.
     async fn take_free_prefix<G: Guard>(&self, names: &[String], defaults: LockParams) -> Vec<G> {
-        // All calls share this budget, so that they do not delay other locks.
-        let shares = iter::from_fn(|| self.set_tries.try_acquire().ok());
-        let shares: Vec<_> = shares.take(names.len()).collect();
+        // Each attempt takes a share of a budget for all calls, so that they do not delay other locks.
+        let mut shares = Vec::new();
+        while shares.len() < names.len() {
+            let Ok(share) = self.set_tries.try_acquire() else { break };
+            shares.push(share);
+        }
         // A single lock is no quicker to try than to wait for.
         if shares.len() < 2 {
             return Vec::new();
         }
 
         let params = LockParams { wait: Duration::ZERO, ignores_load: true, ..defaults };
-        let names = names.iter().take(shares.len());
-        let attempts = names.map(|name| self.acquire_with_params::<G>(name, &params));
-        let mut results = join_all(attempts).await.into_iter();
+        let mut attempts = Vec::new();
+        for name in names.iter().take(shares.len()) {
+            attempts.push(self.acquire_with_params::<G>(name, &params));
+        }
+        let results = join_all(attempts).await;
 
-        let prefix = results.by_ref().map_while(Result::ok).collect();
-        join_all(results.flatten().map(|guard| guard.into().release())).await;
+        // Keep each guard until the first failure, and release the others.
+        let mut prefix = Vec::new();
+        let mut releases = FuturesOrdered::new();
+        let mut has_failed = false;
+        for result in results {
+            match result {
+                Ok(guard) if has_failed => releases.push_back(guard.into().release()),
+                Ok(guard) => prefix.push(guard),
+                Err(_) => has_failed = true,
+            }
+        }
+        releases.collect::<Vec<_>>().await;
         prefix
     }
 

@@ -113,15 +113,22 @@ impl History {
     pub(crate) fn reconcile(&mut self, completed: Option<u64>, now: u64) {
         self.retry = None;
 
-        let unrecorded = completed.filter(|at| self.success.is_none_or(|known| known.at < *at));
-        if let Some(at) = unrecorded {
-            self.success = Some(Occurrence { at, next: now });
-            self.error = None;
+        // A completion record that is newer than the latest success shows that the holder succeeded.
+        let mut outcome = JobOutcome::Interrupted;
+        if let Some(at) = completed {
+            let is_unrecorded = self.success.is_none_or(|known| known.at < at);
+            if is_unrecorded {
+                self.success = Some(Occurrence { at, next: now });
+                self.error = None;
+                outcome = JobOutcome::Succeeded;
+            }
         }
 
-        if let Some(run) = self.run.as_mut().filter(|run| run.outcome == JobOutcome::Running) {
-            run.outcome =
-                if unrecorded.is_some() { JobOutcome::Succeeded } else { JobOutcome::Interrupted };
+        // This replica has the lock, so a run that is still open has ended.
+        if let Some(run) = &mut self.run {
+            if run.outcome == JobOutcome::Running {
+                run.outcome = outcome;
+            }
         }
     }
 

@@ -28,6 +28,15 @@ const MAX_WRITES: u32 = 3;
 const SPREAD_TIME: Duration = JOB_POLL_INTERVAL.saturating_add(Duration::from_secs(1));
 const UNCONFIRMED: &str = "confirm that the pause has ended; repeat the call for the job";
 
+/// What has happened to a resumption while the replicas had time to read it.
+#[derive(PartialEq, Eq)]
+enum Resumption {
+    /// It, or a later update, is stored, and the servers were available.
+    Undisturbed,
+    /// It is stored now, but a loss or an outage may have kept the replicas from reading it.
+    MayBeUnread,
+}
+
 impl Locker {
     /// Pauses the job if `state` is `Open`, and otherwise resumes it. Retries a failed write.
     /// Returns whether the state changed, and the record that was written.
@@ -75,33 +84,39 @@ impl Locker {
     ) -> Result<(), AcquireError> {
         for _ in 0..MAX_WRITES {
             sleep(SPREAD_TIME).await;
-            if self.keep_resumption(name, resumed).await? {
+            if self.keep_resumption(name, resumed).await? == Resumption::Undisturbed {
                 break;
             }
         }
         Ok(())
     }
 
-    /// Writes a resumption again if it is lost, and waits out an outage for up to the wait timeout.
-    /// Returns false if either has happened, because the replicas may then not have read it.
-    async fn keep_resumption(&self, name: &str, resumed: JobRequest) -> Result<bool, AcquireError> {
+    /// Checks that a resumption is still stored, and writes it again if it is lost. Waits out an
+    /// outage for up to the wait timeout.
+    async fn keep_resumption(
+        &self,
+        name: &str,
+        resumed: JobRequest,
+    ) -> Result<Resumption, AcquireError> {
         let started = self.clock.now();
         let wait = self.default_params()?.wait;
-        let mut is_undisturbed = true;
+        let mut had_outage = false;
         loop {
-            let kept = match self.read_request(RecordKind::Pause, name).await {
+            let checked = match self.read_request(RecordKind::Pause, name).await {
                 Ok(stored) if stored.precedes(resumed) => {
                     tracing::debug!(job = name, "rewriting the job's lost resumption");
-                    self.write_request(RecordKind::Pause, name, resumed).await.map(|()| false)
+                    let written = self.write_request(RecordKind::Pause, name, resumed).await;
+                    written.map(|()| Resumption::MayBeUnread)
                 }
-                Ok(_) => Ok(is_undisturbed),
+                Ok(_) if had_outage => Ok(Resumption::MayBeUnread),
+                Ok(_) => Ok(Resumption::Undisturbed),
                 Err(error) => Err(error),
             };
 
             let waited = self.clock.now().since(started);
-            match kept {
-                Ok(was_kept) => return Ok(was_kept),
-                Err(error) if error.is_retryable() && waited < wait => is_undisturbed = false,
+            match checked {
+                Ok(resumption) => return Ok(resumption),
+                Err(error) if error.is_retryable() && waited < wait => had_outage = true,
                 Err(error) => return Err(error.waited(waited).context(UNCONFIRMED, name)),
             }
             sleep(JOB_POLL_INTERVAL).await;

@@ -207,21 +207,22 @@ impl Balancer {
         });
     }
 
-    /// Fails with an error that a retry cannot fix, or once the time to join has elapsed.
+    /// Joins the members, unless this replica already is one. Each round as a member restarts the
+    /// time that the replica has to join again.
+    ///
+    /// Returns an error if a retry cannot fix it, or if the time to join has elapsed.
     async fn stay_a_member(&mut self) -> Result<Joined, AcquireError> {
-        let joined = if self.membership.has_joined() {
-            Joined::Already
-        } else {
-            match self.join().await {
-                Ok(()) => Joined::Now,
-                Err(error) if error.is_retryable() && self.locker.clock.now() < self.join_by => {
-                    return Ok(Joined::Not(error));
-                }
-                Err(error) => return Err(error),
-            }
-        };
+        if self.membership.has_joined() {
+            self.join_by = join_deadline(&self.locker);
+            return Ok(Joined::Already);
+        }
+
+        if let Err(error) = self.join().await {
+            let may_retry = error.is_retryable() && self.locker.clock.now() < self.join_by;
+            return if may_retry { Ok(Joined::Not(error)) } else { Err(error) };
+        }
         self.join_by = join_deadline(&self.locker);
-        Ok(joined)
+        Ok(Joined::Now)
     }
 
     async fn join(&mut self) -> Result<(), AcquireError> {

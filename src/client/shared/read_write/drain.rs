@@ -26,7 +26,8 @@ impl Locker {
 
         let locker = self.clone();
         let all_slots = slots.clone();
-        // In the background, so that a writer that is not being polled keeps no share of the limit.
+        // The first pass runs in the background, so that a writer that is not being polled keeps no
+        // share of the limit on concurrent requests.
         let first_pass = self.background.spawn(async move {
             let is_final = wait.is_zero();
             let pass = cancel.run_until_cancelled(locker.drain_free_slots(&all_slots, is_final));
@@ -38,9 +39,11 @@ impl Locker {
 
         let left = wait.saturating_sub(self.clock.now().since(called));
         let drained = match failure {
+            // No time is left to wait, so the failure of the first pass is final.
             Some(error) if left.is_zero() => Err(error),
-            _ => {
-                self.wait_for_readers(slots, undrained, left).await.map_err(AcquireError::timed_out)
+            Some(_) | None => {
+                let waited = self.wait_for_readers(slots, undrained, left).await;
+                waited.map_err(AcquireError::timed_out)
             }
         };
         drained.map_err(|error| error.held_because(|| self.readers(slots).to_owned()))
@@ -89,6 +92,7 @@ impl Locker {
         Ok(())
     }
 
+    /// Explains why a writer could not drain the slots.
     fn readers(&self, slots: &Slots) -> &'static str {
         if slots.all().any(|slot| self.context.held.contains(&slots.lock_name(slot))) {
             "this client holds it for reading, in this task or another, and a read lock cannot be upgraded"

@@ -360,13 +360,20 @@ impl<'a> State<'a> {
             Err(error) => return search.failed(error),
         };
 
-        let occupancy_of = |slot: &usize| occupancy.get(slot.saturating_sub(1)).copied();
-        let order = self.slots.shuffled(self.locker.random.bits());
-        let (held, mut candidates): (Vec<_>, Vec<_>) =
-            order.into_iter().partition(|slot| occupancy_of(slot) == Some(Occupancy::Held));
-        candidates.sort_by_key(|slot| occupancy_of(slot) == Some(Occupancy::Free));
+        let mut held = Vec::new();
+        let mut free = Vec::new();
+        let mut unknown = Vec::new();
+        for slot in self.slots.shuffled(self.locker.random.bits()) {
+            // Slots are numbered from 1.
+            match occupancy.get(slot.saturating_sub(1)) {
+                Some(Occupancy::Held) => held.push(slot),
+                Some(Occupancy::Free) => free.push(slot),
+                Some(Occupancy::Unknown) | None => unknown.push(slot),
+            }
+        }
 
-        search.read(candidates);
+        // The search takes its candidates from the end, so it tries the free slots first.
+        search.read([unknown, free].concat());
         self.locker.semaphores.set_last_held(self.slots, held);
     }
 }

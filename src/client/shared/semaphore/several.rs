@@ -61,7 +61,8 @@ impl Locker {
         self.acquiring("permits of", name).collect_permits(&slots, wanted).boxed().await
     }
 
-    /// Starts over if the gate or a permit is lost before all permits are held.
+    /// Acquires the gate, and collects `wanted` permits under it. Starts over if the gate or a permit
+    /// is lost before all permits are held.
     async fn collect_permits(
         &self,
         slots: &Slots,
@@ -74,6 +75,7 @@ impl Locker {
         let gate_name = slots.lock_name(0);
 
         loop {
+            // 1. Acquire the gate.
             let gate_params = LockParams { wait: left(), ..params };
             let acquire = self.backend.acquire(&gate_name, &gate_params, false);
             let gate: LockGuard = self
@@ -84,13 +86,16 @@ impl Locker {
                     error.waited(elapsed()).held_because(cause)
                 })?;
 
+            // 2. Collect the permits while the gate is valid.
             let requests = try_join_all((0..wanted).map(|_| self.take_slot(slots, left())));
-            let expiry = if let Some(collected) = gate.run_step(requests).await {
+            let loss = if let Some(collected) = gate.run_step(requests).await {
                 let mut guards = collected.map_err(|error| {
                     let cause = || format!("fewer than {wanted} permits are free");
                     error.waited(elapsed()).held_because(cause)
                 })?;
                 guards.sort_by(|a, b| a.resource().cmp(b.resource()));
+
+                // 3. Release the gate, and extend the permits, which have aged during the wait.
                 gate.release().await.ok();
                 join_all(guards.iter().map(|guard| guard.refresh(&params))).await;
 
@@ -102,8 +107,9 @@ impl Locker {
                 self.expired(&gate, &params, elapsed())
             };
 
+            // 4. The gate or a permit was lost. Start over if any time is left.
             if left().is_zero() {
-                return Err(self.explain(expiry, &gate_name));
+                return Err(self.explain(loss, &gate_name));
             }
             tracing::debug!(lock = slots.name, "collecting the permits again after a loss");
         }

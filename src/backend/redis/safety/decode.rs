@@ -47,7 +47,12 @@ fn decode_exists(reply: Option<&str>, key_count: usize) -> Outcome {
         return Err(mismatched_reply());
     }
 
-    let bits = digits.bytes().rev().fold(0, |bits, digit| bits << 1 | u64::from(digit == b'1'));
+    // Start with the last key, which each further key shifts up by one bit.
+    let mut bits = 0;
+    for digit in digits.bytes().rev() {
+        let exists = digit == b'1';
+        bits = (bits << 1) | u64::from(exists);
+    }
     Ok(Answer::Present(bits))
 }
 
@@ -90,15 +95,18 @@ pub(crate) fn decode_batch(
     number: u64,
     requested: &[Operation],
 ) -> Result<Vec<Outcome>, NodeFailure> {
+    // The first line repeats the batch's number.
     let mut lines = reply.ok_or_else(mismatched_reply)?.split('\n');
     if lines.next() != Some(&*number.to_string()) {
         return Err(mismatched_reply());
     }
 
-    let outcomes: Vec<Outcome> = requested
-        .iter()
-        .map(|requested| decode_response(lines.next(), requested, str::is_empty))
-        .collect();
+    // One line follows for each operation. It omits the owner, so its recipient must be empty.
+    let mut outcomes = Vec::with_capacity(requested.len());
+    for operation in requested {
+        outcomes.push(decode_response(lines.next(), operation, str::is_empty));
+    }
+
     let is_complete = lines.next().is_none() && !outcomes.contains(&Err(mismatched_reply()));
     if is_complete { Ok(outcomes) } else { Err(mismatched_reply()) }
 }
@@ -132,15 +140,21 @@ pub(crate) struct Response<'a> {
 impl<'a> Response<'a> {
     /// Parses a reply. Returns `None` if it is malformed.
     pub(crate) fn read(reply: &'a str) -> Option<Self> {
-        let (code, rest) = first_word(reply)?;
-        let (number, rest) = first_word(rest)?;
+        let (code_word, rest) = first_word(reply)?;
+        let (number_word, rest) = first_word(rest)?;
         let (to, more) = first_word(rest).unwrap_or((rest, ""));
 
-        let code = code.parse().ok()?;
-        let (number, rival) =
-            if code == OVERTAKEN { number.split_once('/')? } else { (number, "") };
-        let rival = u64::from_str_radix(rival, 16).ok();
-        Some(Self { code, number: number.parse().ok()?, rival, to, more })
+        let code = code_word.parse().ok()?;
+        if code != OVERTAKEN {
+            let number = number_word.parse().ok()?;
+            return Some(Self { code, number, rival: None, to, more });
+        }
+
+        // The second word of this reply is `number/rival`.
+        let (number_digits, rival_digits) = number_word.split_once('/')?;
+        let number = number_digits.parse().ok()?;
+        let rival = u64::from_str_radix(rival_digits, 16).ok();
+        Some(Self { code, number, rival, to, more })
     }
 
     /// Interprets the reply. Returns `None` if it is invalid for the operation.

@@ -252,7 +252,9 @@ impl Gate {
         latest_round: impl FnOnce() -> Option<(Moment, Duration)>,
     ) -> bool {
         let Some(reuse) = self.reuse() else { return false };
-        latest_round().is_some_and(|(now, age)| reuse.covers(operation, now.before(age), now))
+        let Some((now, age)) = latest_round() else { return false };
+        let round_started = now.before(age);
+        reuse.covers(operation, round_started, now)
     }
 
     /// Returns a release, which needs no permission. Unless `keep_ms` is 0, it restores a detached lock.
@@ -278,14 +280,26 @@ impl Gate {
         sent_with: &MarkerId,
         now: Moment,
     ) -> Option<Cleared> {
-        let Request { ref operation, stamp, vote } = *extension;
-        let (Operation::Extend { key, owner, ttl_ms }, Some(vote)) = (operation.clone(), vote)
-        else {
+        let Operation::Extend { key, owner, ttl_ms } = extension.operation.clone() else {
             return None;
         };
+        let vote = extension.vote?;
+        let stamp = extension.stamp;
+
+        // The node must still be in the quarantine that the extension named.
         let is_same_quarantine =
             matches!(sent_with, MarkerId::Waiting(_)) && self.marker_id() == Some(sent_with);
-        if !is_same_quarantine || now >= vote.until || self.confirmed.contains(&owner) {
+        if !is_same_quarantine {
+            return None;
+        }
+
+        // Only a vote that still counts can be continued.
+        if now >= vote.until {
+            return None;
+        }
+
+        // A key that the node has confirmed in this quarantine was deleted since, and stays deleted.
+        if self.confirmed.contains(&owner) {
             return None;
         }
 

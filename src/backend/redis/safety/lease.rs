@@ -173,21 +173,27 @@ impl LeaseState {
 
     /// Returns a request for each node whose counter is below the token.
     pub(crate) fn request_raises(&self, params: &LockParams, now: Moment) -> Vec<Request> {
-        let (LeasePhase::Confirming, Some(token)) = (self.phase, self.token) else {
+        if self.phase != LeasePhase::Confirming {
             return Vec::new();
-        };
-        let raise = |node| Request {
-            operation: Operation::Raise {
+        }
+        let Some(token) = self.token else { return Vec::new() };
+
+        // No vote has expired at the origin of time, so this includes every node that has granted.
+        let node_tokens = self.votes.tokens(self.token, Moment::ORIGIN);
+        let nodes_to_raise = fencing::to_raise(&node_tokens, token);
+
+        let mut requests = Vec::with_capacity(nodes_to_raise.len());
+        for node in nodes_to_raise {
+            let operation = Operation::Raise {
                 key: self.key.clone(),
                 owner: self.owner,
                 idle_ms: params.idle_ms,
                 token,
-            },
-            stamp: self.stamp(node, now, Purpose::Raise),
-            vote: None,
-        };
-        let tokens = self.votes.tokens(self.token, Moment::ORIGIN);
-        fencing::to_raise(&tokens, token).into_iter().map(raise).collect()
+            };
+            let stamp = self.stamp(node, now, Purpose::Raise);
+            requests.push(Request { operation, stamp, vote: None });
+        }
+        requests
     }
 
     pub(crate) fn record_raise(&mut self, reply: &Reply) {

@@ -55,14 +55,21 @@ impl<T> Waiters<T> {
 
     /// Records the reply to a waiter's request, unless the owner has sent a later one.
     pub(crate) fn replied(&mut self, reply: &Reply) {
-        let Reply { stamp, outcome, .. } = reply;
-        let Stamp { owner, purpose: Purpose::Vote { number, .. }, .. } = *stamp else { return };
-        let latest = self.waiting.get_mut(&owner);
-        let Some(latest) = latest.filter(|latest| latest.number == number) else { return };
-        latest.is_queued = matches!(outcome, Ok(Answer::Queued { .. }));
-        match outcome {
+        let owner = reply.stamp.owner;
+        let Purpose::Vote { number, .. } = reply.stamp.purpose else { return };
+        let Some(latest) = self.waiting.get_mut(&owner) else { return };
+        let answers_latest = latest.number == number;
+        if !answers_latest {
+            return;
+        }
+
+        latest.is_queued = matches!(reply.outcome, Ok(Answer::Queued { .. }));
+        match reply.outcome {
+            // The node has executed the request, and the owner keeps waiting.
             Ok(Answer::Queued { .. } | Answer::Taken { .. }) => latest.may_still_offer = false,
+            // The node may yet execute the request.
             Err(NodeFailure::Timeout { .. } | NodeFailure::Disconnected { .. }) => {}
+            // The request is over, and no hand-off is expected for it.
             _ => drop(self.waiting.remove(owner)),
         }
     }
@@ -81,11 +88,15 @@ impl<T> Waiters<T> {
         if self.waiting.get(&owner)?.number != number {
             return None;
         }
-
         let Waiting { stamp, reply_to, .. } = self.waiting.remove(owner)?;
-        let later = waited.saturating_sub(drift.over(waited));
-        let outcome = Ok(token.map_or(Answer::Done, Answer::Counted));
-        Some((reply_to, Reply { later: later.min(now.since(stamp.sent)), ..stamp.reply(outcome) }))
+
+        let waited_at_least = waited.saturating_sub(drift.over(waited));
+        let since_request = now.since(stamp.sent);
+        let later = waited_at_least.min(since_request);
+
+        let answer = token.map_or(Answer::Done, Answer::Counted);
+        let reply = Reply { later, ..stamp.reply(Ok(answer)) };
+        Some((reply_to, reply))
     }
 
     /// Removes and returns all waiters, because their connection can deliver no more hand-offs.

@@ -57,14 +57,20 @@ impl Fleet {
 
     /// Whether the bootstrapping nodes may be admitted now.
     fn is_bootstrap_settled(&self, view: &FleetView, now: Moment) -> bool {
-        let mut observations = view.nodes.iter().flatten();
+        // A fleet that is declared as new does not wait. Its nodes must confirm that, and have their markers.
         if self.is_new {
-            return self.newness(view, now, now) == Newness::LooksNew
-                && observations.all(|observed| self.marker_of(observed).is_some());
+            if self.newness(view, now, now) != Newness::LooksNew {
+                return false;
+            }
+            return view.nodes.iter().flatten().all(|observed| self.marker_of(observed).is_some());
         }
 
+        // Any other fleet waits, and all its nodes must then be inspected again.
         let Some(deadline) = self.bootstrap_deadline(view) else { return false };
-        now >= deadline && observations.all(|observed| observed.requested_at >= deadline)
+        if now < deadline {
+            return false;
+        }
+        view.nodes.iter().flatten().all(|observed| observed.requested_at >= deadline)
     }
 
     /// Records the nodes that are admitted together, and chooses their floor once.
@@ -108,11 +114,14 @@ impl Fleet {
 
     /// Returns when the bootstrap wait ends on all nodes, or `None` if any is not bootstrapping.
     pub(super) fn bootstrap_deadline(&self, view: &FleetView) -> Option<Moment> {
-        let ends = (0..self.names.len()).map(|index| {
-            let (observed, _) = self.bootstrapping(index, view)?;
-            Some(observed.has_waited_at(self.bootstrap_wait(view)))
-        });
-        ends.collect::<Option<Vec<Moment>>>()?.into_iter().max()
+        let wait = self.bootstrap_wait(view);
+        let mut latest_end = None;
+        for index in 0..self.names.len() {
+            let (observed, _marker) = self.bootstrapping(index, view)?;
+            let end = observed.has_waited_at(wait);
+            latest_end = latest_end.max(Some(end));
+        }
+        latest_end
     }
 
     /// Returns how long the nodes of a fleet that looks new are quarantined.
@@ -146,15 +155,23 @@ impl Fleet {
     /// The result is `Undecided` if a node is still connecting, or an admitted node has not been inspected
     /// since `after`.
     pub(super) fn newness(&self, view: &FleetView, after: Moment, now: Moment) -> Newness {
-        let nodes = view.nodes.iter().zip(&view.unreachable);
-        let by_node = nodes.map(|(observed, is_unreachable)| match observed {
-            Some(observed) if observed.is_reachable => self.newness_of(observed, after),
-            // A missing node may have been admitted. A node that is still connecting gets `BOOTSTRAP_WAIT`
-            // before it counts as missing.
-            _ if *is_unreachable || now >= after.plus(BOOTSTRAP_WAIT) => Newness::MayBeUsed,
-            _ => Newness::Undecided,
-        });
-        by_node.max().unwrap_or(Newness::LooksNew)
+        // A node that is still connecting gets `BOOTSTRAP_WAIT` before it counts as missing.
+        let is_overdue = now >= after.plus(BOOTSTRAP_WAIT);
+
+        let mut of_fleet = Newness::LooksNew;
+        for (node, is_unreachable) in view.nodes.iter().zip(&view.unreachable) {
+            let reachable = node.as_ref().filter(|observed| observed.is_reachable);
+            let of_node = if let Some(observed) = reachable {
+                self.newness_of(observed, after)
+            } else if *is_unreachable || is_overdue {
+                // A missing node may have been admitted.
+                Newness::MayBeUsed
+            } else {
+                Newness::Undecided
+            };
+            of_fleet = of_fleet.max(of_node);
+        }
+        of_fleet
     }
 
     fn newness_of(&self, observed: &Observation, after: Moment) -> Newness {

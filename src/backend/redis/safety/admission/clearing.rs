@@ -7,16 +7,22 @@ impl Fleet {
     /// Updates the TTL history from the latest observations.
     pub(super) fn note_ttls(&self, view: &mut FleetView) {
         for index in 0..view.nodes.len() {
+            // 1. Read the number of the latest `fleet admit` from the node's marker, and its longest TTL
+            //    if the node is admitted.
             let Some(Some(observed)) = view.nodes.get(index) else { continue };
             let marker = if observed.is_outdated { None } else { self.marker_of(observed) };
             let cleared = marker.and_then(Marker::ttls_cleared).unwrap_or(0);
             let admitted = marker.filter(|marker| marker.state == MarkState::Admitted);
             let longest_ms = admitted.map_or(0, Marker::longest);
+            let current = Recorded { cleared, longest_ms };
 
-            // A line that was there at the first inspection may predate the other nodes' records.
-            let node = view.ttls.recorded.entry(index).or_insert(Recorded { cleared, longest_ms });
+            // 2. The first inspection of a node clears nothing, because its `fleet admit` may predate the
+            //    other nodes' records.
+            let node = view.ttls.recorded.entry(index).or_insert(current);
+
+            // 3. A newer `fleet admit` discards the earlier TTLs. Otherwise, the longest TTL only grows.
             if cleared > node.cleared {
-                *node = Recorded { cleared, longest_ms };
+                *node = current;
                 view.clear_ttls(cleared);
             } else {
                 node.longest_ms = node.longest_ms.max(longest_ms);

@@ -62,8 +62,11 @@ impl Observation {
         self.info.evicted.is_some_and(|count| count > 0 && Some(count) != self.evicted_before)
     }
 
+    /// Whether the node has another mirror than the one that `marker` records.
     fn has_lost_mirror(&self, marker: &Marker) -> bool {
-        self.info.mirror.as_deref().zip(marker.mirror_id()).is_some_and(|(now, then)| now != then)
+        let Some(current_id) = self.info.mirror.as_deref() else { return false };
+        let Some(recorded_id) = marker.mirror_id() else { return false };
+        current_id != recorded_id
     }
 }
 

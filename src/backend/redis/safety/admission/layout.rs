@@ -18,18 +18,30 @@ const AWAITS_SHARD_0_FOR: Duration = Duration::from_secs(1);
 impl Fleet {
     /// Returns the layout after the latest observation of this fleet's shard.
     pub(crate) fn next_layout(&self, view: &FleetView) -> Layout {
-        let Some(shard) = self.shard else { return view.layout };
-        let checked = view.reachable(0).map(|observed| (observed, self.check(0, view, observed)));
+        /// The index of the only node in a shard's fleet.
+        const ONLY_NODE: usize = 0;
 
-        if let Some((_, Err(Refusal::OtherLayout(conflict)))) = checked {
-            return Layout::Conflict(conflict);
+        let Some(shard) = self.shard else { return view.layout };
+
+        // 1. Any shard can show a conflict.
+        let mut usable = None;
+        if let Some(observed) = view.reachable(ONLY_NODE) {
+            match self.check(ONLY_NODE, view, observed) {
+                Ok(()) => usable = Some(observed),
+                Err(Refusal::OtherLayout(conflict)) => return Layout::Conflict(conflict),
+                Err(_) => {}
+            }
         }
-        if shard.index > 0 || matches!(view.layout, Layout::Confirmed | Layout::Conflict(_)) {
+
+        // 2. Only shard 0 decides anything else, and only until the layout is settled.
+        let is_settled = matches!(view.layout, Layout::Confirmed | Layout::Conflict(_));
+        if shard.index > 0 || is_settled {
             return view.layout;
         }
 
-        let Some((observed, Ok(()))) = checked else { return Layout::Unavailable };
-        // A client that only inspects predicts the marker that another would write.
+        // 3. Its marker confirms the layout. A client that only inspects predicts the marker that another
+        //    would write.
+        let Some(observed) = usable else { return Layout::Unavailable };
         if self.marker_of(observed).is_some() || self.keys.is_read_only {
             Layout::Confirmed
         } else {

@@ -13,9 +13,7 @@
 
 use std::time::Duration;
 
-use super::{
-    Fleet, FleetView, InspectedNode, Observation, Refusal, refusal::foreign, view::OtherList,
-};
+use super::{Fleet, FleetView, InspectedNode, Refusal, refusal::foreign, view::OtherList};
 use crate::{
     backend::redis::protocol::{Marker, marker::reset_record::Membership},
     runtime::Moment,
@@ -30,44 +28,74 @@ impl Fleet {
 
     /// Records the markers of other lists in the latest observations, even those of unreachable nodes.
     pub(super) fn note_other_lists(&self, view: &mut FleetView, now: Moment) {
-        let mut evidence = view.other_list.take();
+        // 1. Only a first admission depends on other lists.
         if !self.awaits_first_admission(view) {
+            view.other_list = None;
             return;
         }
-        if let Some(evidence) = &mut evidence {
+
+        // 2. Presume that the marker of the earlier evidence is gone. Step 3 corrects that.
+        if let Some(evidence) = &mut view.other_list {
             evidence.gone_since.get_or_insert(now);
         }
 
+        // 3. Each marker of another list replaces the evidence, but never shortens how long it holds.
         for (node, observed) in self.names.iter().zip(&view.nodes) {
             let Some(observed) = observed else { continue };
-            if let (Some(marker), None) = (&observed.marker, self.marker_of(observed)) {
-                let earlier = evidence.map_or(Duration::ZERO, |evidence| evidence.outlasts);
-                let outlasts = self.refusal_outlasts(node, marker).max(earlier);
-                let (node, marker) = (node.clone(), marker.clone());
-                let is_reachable = observed.is_reachable;
-                evidence =
-                    Some(OtherList { node, marker, is_reachable, gone_since: None, outlasts });
+            let Some(marker) = &observed.marker else { continue };
+            let is_own_marker = self.marker_of(observed).is_some();
+            if is_own_marker {
+                continue;
             }
+
+            let mut outlasts = self.refusal_outlasts(node, marker);
+            if let Some(earlier) = &view.other_list {
+                outlasts = outlasts.max(earlier.outlasts);
+            }
+            view.other_list = Some(OtherList {
+                node: node.clone(),
+                marker: marker.clone(),
+                is_reachable: observed.is_reachable,
+                gone_since: None,
+                outlasts,
+            });
         }
 
-        view.other_list = evidence.filter(|evidence| {
-            evidence.gone_since.is_none_or(|gone| now.since(gone) < evidence.outlasts)
-        });
+        // 4. Discard the evidence once its marker has been gone for that long.
+        let Some(evidence) = &view.other_list else { return };
+        let still_holds =
+            evidence.gone_since.is_none_or(|gone| now.since(gone) < evidence.outlasts);
+        if !still_holds {
+            view.other_list = None;
+        }
     }
 
     /// Returns how long the fleet of `marker` may hold locks after `node` has lost its data.
     fn refusal_outlasts(&self, node: &NodeName, marker: &Marker) -> Duration {
+        // The other fleet can keep granting locks if it has a quorum on servers that this client does
+        // not observe.
         if let Membership::Member(list) = marker.membership() {
-            let is_listed = |member: &&str| self.names.iter().any(|name| name.as_str() == *member);
-            let unlisted = list.split(',').filter(|member| !is_listed(member)).count();
-            let has_own_quorum = unlisted >= quorum(list.split(',').count());
+            let fleet_size = list.split(',').count();
+            let unlisted = list.split(',').filter(|member| !self.lists(member)).count();
+            let has_own_quorum = unlisted >= quorum(fleet_size);
+
             // An address may lead to an unrelated server only for a moment.
             let is_related = list.split(',').any(|member| member == node.as_str());
-            if has_own_quorum && is_related && marker.floor > 0 {
+            // Only an admission sets a floor.
+            let was_admitted = marker.floor > 0;
+            if has_own_quorum && is_related && was_admitted {
                 return Duration::MAX;
             }
         }
-        self.with_drift(Duration::from_millis(marker.quarantine_ms()).max(DEFAULT_TTL))
+
+        // Otherwise, its locks end with their TTL.
+        let longest_ttl = Duration::from_millis(marker.quarantine_ms()).max(DEFAULT_TTL);
+        self.with_drift(longest_ttl)
+    }
+
+    /// Whether this fleet has a node with that name.
+    fn lists(&self, name: &str) -> bool {
+        self.names.iter().any(|own| own.as_str() == name)
     }
 
     /// Returns how long every node must have been quarantined for a first admission to inherit a
@@ -95,20 +123,27 @@ impl InspectedNode<'_> {
     pub(super) fn first_admission_at(self, lost_ttl: Duration) -> Moment {
         // A short TTL does not make a slow node reply sooner.
         let watch = self.fleet.with_drift(DEFAULT_TTL);
-        let mut reachable = (0..self.view.nodes.len()).filter_map(|node| self.view.reachable(node));
-        if reachable.any(|observed| observed.info.is_loading) {
-            // That server is about to show its marker. Drivers inspect more often after each change of this time.
-            return self.at.now.rounded_down(watch).plus(watch);
+
+        // A server that is loading its data is about to show its marker, so keep waiting. The result is
+        // rounded, because drivers inspect more often after each change of it.
+        for observed in self.view.nodes.iter().flatten() {
+            if observed.is_reachable && observed.info.is_loading {
+                return self.at.now.rounded_down(watch).plus(watch);
+            }
         }
 
+        // The quarantine never elapses on a node that shows no marker.
         let wait = self.fleet.wait_to_inherit(lost_ttl);
-        let elapsed_on = |node: &Option<Observation>| match node {
-            Some(observed) if observed.marker.is_some() => observed.has_waited_at(wait),
-            _ => Moment::NEVER,
-        };
-        let elapsed_everywhere = self.view.nodes.iter().map(elapsed_on).max();
+        let mut elapsed_everywhere = Moment::ORIGIN;
+        for node in &self.view.nodes {
+            let elapsed = match node {
+                Some(observed) if observed.marker.is_some() => observed.has_waited_at(wait),
+                _ => Moment::NEVER,
+            };
+            elapsed_everywhere = elapsed_everywhere.max(elapsed);
+        }
 
         let watched = self.observed.since.plus(watch);
-        elapsed_everywhere.map_or(watched, |elapsed| elapsed.min(watched))
+        elapsed_everywhere.min(watched)
     }
 }

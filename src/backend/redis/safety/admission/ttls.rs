@@ -36,10 +36,13 @@ impl TtlHistory {
         *locks = locks.saturating_add(1);
     }
 
+    /// Records that one lock with this TTL is no longer held. A TTL of 0 stands for no lock.
     pub(super) fn remove_held(&mut self, ttl_ms: u64) {
         debug_assert!(ttl_ms == 0 || self.held.contains_key(&ttl_ms), "each lock is removed once");
-        if let Some(locks) = self.held.remove(&ttl_ms).filter(|locks| *locks > 1) {
-            self.held.insert(ttl_ms, locks.saturating_sub(1));
+        let Some(locks) = self.held.get_mut(&ttl_ms) else { return };
+        *locks = locks.saturating_sub(1);
+        if *locks == 0 {
+            self.held.remove(&ttl_ms);
         }
     }
 

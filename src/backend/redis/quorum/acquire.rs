@@ -246,8 +246,13 @@ fn is_outage(error: &AcquireError, nodes: usize) -> bool {
     !error.is_contended() && error.count_failures(NodeFailure::is_foreign_data) < blocking(nodes)
 }
 
-/// Sends nothing, because the drivers' inspections detect the recovery once for all waiters.
+/// Waits until `end` for the nodes that rejected an attempt to accept writes again.
+///
+/// This sends nothing, because the drivers' inspections detect the recovery once for all waiters.
 async fn wait_until_writable(quorum: &Quorum, key: &Key, error: &AcquireError, end: Instant) {
+    /// A number of failures for which the backoff has reached its cap.
+    const AT_CAP: u32 = u32::MAX;
+
     let mut has_logged = false;
     while Instant::now() < end && is_still_unwritable(quorum, error) {
         if !has_logged {
@@ -255,22 +260,33 @@ async fn wait_until_writable(quorum: &Quorum, key: &Key, error: &AcquireError, e
             tracing::debug!(lock = key.as_str(), "waiting for the nodes to accept writes");
         }
         quorum.outage_log.attempt_failed(error);
+
         let left = end.saturating_duration_since(Instant::now());
-        sleep(RETRY.random_delay(u32::MAX, &quorum.random).min(left)).await;
+        sleep(RETRY.random_delay(AT_CAP, &quorum.random).min(left)).await;
     }
 }
 
 /// Whether a node that rejected the attempt still refuses writes, and too few others are voting.
 fn is_still_unwritable(quorum: &Quorum, error: &AcquireError) -> bool {
     let AcquireError::NoQuorum(attempt) = error else { return false };
-    let states = || quorum.drivers.iter().map(|driver| driver.view().status().state);
-    let still_refuses = states().zip(attempt.nodes.iter()).any(|(state, node)| {
-        matches!(state, NodeState::Unwritable { .. })
-            && matches!(node.outcome, NodeOutcome::Failed(NodeFailure::Rejected { .. }))
+
+    let still_refuses = quorum.drivers.iter().zip(attempt.nodes.iter()).any(|(driver, node)| {
+        let is_unwritable = matches!(state_of(driver), NodeState::Unwritable { .. });
+        let has_rejected =
+            matches!(node.outcome, NodeOutcome::Failed(NodeFailure::Rejected { .. }));
+        is_unwritable && has_rejected
     });
-    still_refuses
-        && states().filter(|state| *state == NodeState::Voting).count() < quorum.majority_size()
-        && quorum.closed().is_none()
+    if !still_refuses {
+        return false;
+    }
+
+    let voting_nodes =
+        quorum.drivers.iter().filter(|driver| state_of(driver) == NodeState::Voting).count();
+    voting_nodes < quorum.majority_size() && quorum.closed().is_none()
+}
+
+fn state_of(driver: &NodeDriver) -> NodeState {
+    driver.view().status().state
 }
 
 /// Makes one attempt for a waiter on a raw key. `min_timeout` replaces the configured node timeout if it is longer.

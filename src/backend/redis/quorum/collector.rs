@@ -61,12 +61,18 @@ impl VoteCollector {
         Some((request, reply_to))
     }
 
-    /// Waits for the next replies, and returns their highest latency. Cancel safe.
-    pub(crate) async fn next(&mut self, now: impl Fn() -> Moment) -> Duration {
+    /// Waits for the next replies, records them, and returns their highest latency. Cancel safe.
+    pub(crate) async fn next(&mut self, read_clock: impl Fn() -> Moment) -> Duration {
         let wanted = replies_needed(self.outcomes());
         let replies = self.inbox.get_or_insert_default().wait(wanted).await;
-        let now = now();
-        replies.iter().map(|delivery| self.note(delivery, now)).max().unwrap_or_default()
+
+        let now = read_clock();
+        let mut highest_latency = Duration::ZERO;
+        for delivery in &replies {
+            let latency = self.note(delivery, now);
+            highest_latency = highest_latency.max(latency);
+        }
+        highest_latency
     }
 
     /// Processes the replies received so far.
@@ -91,20 +97,25 @@ impl VoteCollector {
     /// Passes a reply to the lease. Returns its latency, or zero if it is stale or a hand-off.
     fn note(&mut self, delivery: &Delivery, now: Moment) -> Duration {
         let reply = &delivery.reply;
+        // Read this first, because recording the reply replaces the outcome.
         let was_pending = self.outcomes().nth(reply.node()) == Some(&NodeOutcome::Pending);
         let Some(node) = self.nodes.get_mut(reply.node()) else { return Duration::ZERO };
-        if !self.lease.record_vote(reply) {
+
+        let is_current = self.lease.record_vote(reply);
+        if !is_current {
             return Duration::ZERO;
         }
-
         node.is_in_doubt = delivery.is_in_doubt;
+
+        // A grant shows how the key got onto the node, unless a renewal has already confirmed it.
+        let is_hand_off = !reply.later().is_zero();
         if let Ok(Answer::Done | Answer::Counted(_)) = reply.outcome() {
-            let is_direct = was_pending && reply.later().is_zero();
+            let is_direct = was_pending && !is_hand_off;
             let set_at = reply.sent().plus(reply.later());
             node.origin.get_or_insert(origin(is_direct, set_at, self.prompt_until));
         }
 
-        if reply.later().is_zero() { now.since(reply.sent()) } else { Duration::ZERO }
+        if is_hand_off { Duration::ZERO } else { now.since(reply.sent()) }
     }
 
     /// Sets the time after which a hand-off counts as late.

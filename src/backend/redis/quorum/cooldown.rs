@@ -43,12 +43,18 @@ impl Cooldowns {
 
     /// Waits until the lock's cooldown ends, or at most until `deadline`.
     pub(super) async fn wait(&self, key: &Key, is_new_waiter: bool, deadline: Instant) {
-        let delay = if is_new_waiter { NEW_WAITER_DELAY } else { Duration::ZERO };
-        let end = self.state().ends.get(key).and_then(|end| end.checked_add(delay));
-        if let Some(end) = end.filter(|end| *end > Instant::now()) {
+        if let Some(end) = self.end_for_waiter(key, is_new_waiter) {
             tracing::trace!(lock = key.as_str(), "waiting for the cooldown of a raw key");
             sleep_until(end.min(deadline)).await;
         }
+    }
+
+    /// Returns when a waiter may request the lock, or `None` if it may do so now.
+    fn end_for_waiter(&self, key: &Key, is_new_waiter: bool) -> Option<Instant> {
+        let cooldown_end = *self.state().ends.get(key)?;
+        let delay = if is_new_waiter { NEW_WAITER_DELAY } else { Duration::ZERO };
+        let end = cooldown_end.checked_add(delay)?;
+        (end > Instant::now()).then_some(end)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

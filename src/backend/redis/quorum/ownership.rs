@@ -76,14 +76,18 @@ pub(super) fn after_release(
     origins: &[Origin],
     is_rejoining: impl Fn(usize) -> bool,
 ) -> Option<Ownership> {
-    let voters = || {
-        outcomes.iter().enumerate().filter(|(node, _)| origins.get(*node) == Some(&Origin::Vote))
-    };
-    let has_voter_lost_key =
-        voters().any(|(node, outcome)| lacks_key(outcome) && !is_rejoining(node));
-    let awaits_voter = voters().any(|(_, outcome)| *outcome == PENDING);
+    // 1. Check the replies of the voters.
+    let mut has_voter_lost_key = false;
+    let mut awaits_voter = false;
+    for (node, outcome) in outcomes.iter().enumerate() {
+        let is_voter = origins.get(node) == Some(&Origin::Vote);
+        if is_voter {
+            has_voter_lost_key = has_voter_lost_key || (lacks_key(outcome) && !is_rejoining(node));
+            awaits_voter = awaits_voter || *outcome == PENDING;
+        }
+    }
 
-    // Discount the handed-off keys that prove nothing, and then count as for a renewal.
+    // 2. Discount the handed-off keys that prove nothing.
     let evidence = outcomes.iter().zip(origins).map(|(outcome, origin)| {
         let was_handed_off = outcome.is_done() && *origin != Origin::Vote;
         if !was_handed_off {
@@ -103,6 +107,8 @@ pub(super) fn after_release(
             outcome
         }
     });
+
+    // 3. Count as for a renewal.
     after_renewal(evidence, is_rejoining)
 }
 

@@ -204,8 +204,13 @@ impl Shared {
 impl Schedule {
     /// Removes the earliest lease if it is due.
     fn take_due(&mut self, now: Moment) -> Option<(u64, SharedLease)> {
-        let first = self.due.first_entry().filter(|first| first.key().0 <= now)?;
-        let ((_, id), lease) = first.remove_entry();
+        let earliest = self.due.first_entry()?;
+        let (due, id) = *earliest.key();
+        if due > now {
+            return None;
+        }
+
+        let lease = earliest.remove();
         self.demand.remove(&lease.params);
         lease.set_scheduled(None);
         Some((id, lease))
@@ -394,10 +399,12 @@ impl Task {
         let has_new_leases = last_id != self.last_seen_id;
         self.last_seen_id = last_id;
 
-        let first_lease = schedule.due.keys().next();
-        let earliest = first_lease.into_iter().chain(self.timeouts.first()).min();
+        // Poll when the next lease is due or the next round times out, whichever comes first.
+        let next_lease_due = schedule.due.keys().next().map(|(due, _lease_id)| *due);
+        let next_timeout = self.timeouts.first().map(|(timeout, _round)| *timeout);
+        let earliest = [next_lease_due, next_timeout].into_iter().flatten().min();
         let wait = match earliest {
-            Some((due, _)) => due.since(now).min(POLL_INTERVAL),
+            Some(due) => due.since(now).min(POLL_INTERVAL),
             // While locks are being acquired, keep polling, so that each new one need not wake this task.
             None if has_new_leases => POLL_INTERVAL,
             None => {
@@ -412,15 +419,21 @@ impl Task {
     /// Marks locks as at risk, and schedules a retry, when their renewal is undecided after the
     /// node timeout. The round stays open, so that late replies still count.
     fn time_out_rounds(&mut self, now: Moment) {
-        while let Some(&(_, number)) = self.timeouts.first().filter(|(at, _)| *at <= now) {
-            self.timeouts.pop_first();
-            if let Some(round) = self.rounds.get_mut(&number) {
-                round.log_overdue_nodes();
-                round.lease.judge(Ownership::Unknown, round.started, *round.lease.params);
-                self.renewing.remove(&round.id);
-                self.shared.put(round.id, &round.lease);
-                round.repair(&self.inbox);
+        while let Some(&(timeout, number)) = self.timeouts.first() {
+            if timeout > now {
+                break;
             }
+            self.timeouts.pop_first();
+            let Some(round) = self.rounds.get_mut(&number) else { continue };
+
+            round.log_overdue_nodes();
+            round.lease.judge(Ownership::Unknown, round.started, *round.lease.params);
+
+            // Allow the lease's next renewal, and schedule it.
+            self.renewing.remove(&round.id);
+            self.shared.put(round.id, &round.lease);
+
+            round.repair(&self.inbox);
         }
     }
 
@@ -438,24 +451,31 @@ impl Task {
     /// Starts queued renewals up to the limit, earliest expiry first. Without the limit, they would
     /// exceed the drivers' capacity and fail.
     fn start_queued_renewals(&mut self) {
-        while self.renewing.len().saturating_sub(self.waiting.len()) < self.max_count {
-            let Some(((_, id), lease)) = self.waiting.pop_first() else { return };
-            let round = self.last_round.wrapping_add(1);
-            let to = |index| ReplyTo::new(&self.inbox, round, index);
-            let Some(started) = lease.renew(to) else {
+        while self.undecided_renewals() < self.max_count {
+            let Some(((_expiry, id), lease)) = self.waiting.pop_first() else { return };
+
+            let number = self.last_round.wrapping_add(1);
+            let started = lease.renew(|node| ReplyTo::new(&self.inbox, number, node));
+            let Some(started) = started else {
+                // The lease ended or expired while it was queued.
                 self.renewing.remove(&id);
                 continue;
             };
 
-            let sent = Renewal::new(lease, id, started);
-            self.timeouts.insert((sent.timeout(), round));
-            self.rounds.insert(round, sent);
-            self.last_round = round;
+            let round = Renewal::new(lease, id, started);
+            self.timeouts.insert((round.timeout(), number));
+            self.rounds.insert(number, round);
+            self.last_round = number;
         }
 
         if !self.waiting.is_empty() {
             tracing::trace!(count = self.waiting.len(), "renewals deferred by max_in_flight");
         }
+    }
+
+    /// Returns the number of renewals that have been sent, and are neither decided nor timed out.
+    fn undecided_renewals(&self) -> usize {
+        self.renewing.len().saturating_sub(self.waiting.len())
     }
 
     /// Records a node's reply, and applies the verdict if that reply decides its round.

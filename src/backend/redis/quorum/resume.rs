@@ -82,12 +82,18 @@ async fn wait_for_vote_or_all_replies(claim: &mut Claim) {
 /// Returns the shortest TTL of the ticket's detached lock among the `reads` that have already succeeded.
 fn shortest_detached_ttl(reads: Vec<PendingRead>, ticket: TicketId) -> Option<Duration> {
     let detached_owner = ticket.owner().text();
-    let ttls = reads.into_iter().filter_map(|read| {
-        let reply = read.now_or_never()?.ok()?;
-        let Ok(Some((value, ttl))) = reply else { return None };
-        value.starts_with(detached_owner.as_str()).then_some(ttl)
-    });
-    ttls.min()
+    let mut shortest = None;
+    for read in reads {
+        // Skip a node that has not replied, has failed, or has no key.
+        let Some(Ok(reply)) = read.now_or_never() else { continue };
+        let Ok(Some((value, ttl))) = reply else { continue };
+
+        let is_detached_lock = value.starts_with(detached_owner.as_str());
+        if is_detached_lock && shortest.is_none_or(|shortest| ttl < shortest) {
+            shortest = Some(ttl);
+        }
+    }
+    shortest
 }
 
 fn is_pending_without_vote(claim: &Claim) -> bool {
@@ -97,13 +103,18 @@ fn is_pending_without_vote(claim: &Claim) -> bool {
 
 /// Whether a failed attempt shows that no quorum can ever return the detached lock.
 pub(crate) fn is_gone(nodes: &NodeReports) -> bool {
-    let has_ended = |outcome: &NodeOutcome| {
-        matches!(
-            outcome,
-            NodeOutcome::Answered(Answer::Missing) | NodeOutcome::Failed(NodeFailure::NotAsked)
-        )
-    };
-    nodes.iter().filter(|node| has_ended(&node.outcome)).count() >= blocking(nodes.as_slice().len())
+    // A node is not asked if the ticket does not list it.
+    let ruled_out = nodes
+        .iter()
+        .filter(|node| {
+            matches!(
+                node.outcome,
+                NodeOutcome::Answered(Answer::Missing) | NodeOutcome::Failed(NodeFailure::NotAsked)
+            )
+        })
+        .count();
+    let fleet_size = nodes.as_slice().len();
+    ruled_out >= blocking(fleet_size)
 }
 
 impl Quorum {
@@ -130,18 +141,21 @@ impl Quorum {
     /// Returns a ticket's lineages in the order of the drivers, unless it is from another fleet.
     pub(crate) fn lineages(&self, origin: &Origin) -> Option<Vec<Option<u64>>> {
         let own = self.origin(vec![None; self.drivers.len()]);
-        if own.deployment != origin.deployment || own.generations.len() != origin.generations.len()
-        {
+        let is_same_fleet = own.deployment == origin.deployment
+            && own.generations.len() == origin.generations.len();
+        if !is_same_fleet {
             return None;
         }
 
-        // The ticket lists the nodes in the order of their names.
-        let rank =
-            |name: &str| self.drivers.iter().filter(|driver| driver.name().as_str() < name).count();
-        self.drivers
-            .iter()
-            .map(|driver| origin.generations.get(rank(driver.name().as_str())).copied())
-            .collect()
+        // The ticket is sorted by node name, so a node's position is the number of smaller names.
+        let mut lineages = Vec::with_capacity(self.drivers.len());
+        for driver in &self.drivers {
+            let name = driver.name().as_str();
+            let position = self.drivers.iter().filter(|other| other.name().as_str() < name).count();
+            let lineage = origin.generations.get(position)?;
+            lineages.push(*lineage);
+        }
+        Some(lineages)
     }
 
     /// Releases a detached lock on the nodes whose index is selected.

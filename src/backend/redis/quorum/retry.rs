@@ -22,6 +22,15 @@ const POLL_BACKOFF: Backoff =
 const MAX_KEEP: Duration = Duration::from_millis(200);
 /// The shortest such time.
 const MIN_KEEP: Duration = Duration::from_micros(500);
+/// How often that time doubles at most, so that the factor cannot overflow.
+const MAX_KEEP_DOUBLINGS: u32 = 16;
+
+/// The largest jitter of a waiter, in percent of its poll interval and in milliseconds after an expiry.
+const MAX_JITTER: u8 = 20;
+/// The `randomness` for which [`Backoff::delay`] adds no jitter of its own.
+const NO_JITTER: u32 = 50;
+/// The delay of a poll after a key's expiry, in case the node's clock lags.
+const EXPIRY_MARGIN: Duration = Duration::from_millis(2);
 
 /// How often a waiter offers its votes in vain before it suspects that the nodes have no queues.
 const MAX_BLIND_OFFERS: u32 = 4;
@@ -49,8 +58,8 @@ impl Again {
 pub(super) struct RetrySchedule {
     /// The longest interval between polls.
     longest: Duration,
-    /// A jitter factor in percent, so that waiters that started together do not poll in lockstep.
-    spread: u32,
+    /// At most [`MAX_JITTER`]. It keeps waiters that started together from polling in lockstep.
+    jitter: u8,
     /// When the latest poll was sent.
     requested: Instant,
     /// The number of polls of nodes that cannot notify the waiter.
@@ -66,10 +75,12 @@ pub(super) struct RetrySchedule {
 
 impl RetrySchedule {
     pub(crate) fn new(params: &LockParams, owner: OwnerId) -> Self {
-        let randomness = u32::from(owner.bits().to_le_bytes()[0]) % 21;
+        // The lowest byte of an owner ID is random.
+        let [random_byte, ..] = owner.bits().to_le_bytes();
+        let randomness = random_byte % (MAX_JITTER + 1);
         Self {
             longest: params.ttl.min(MAX_POLL_INTERVAL),
-            spread: randomness.saturating_add(80),
+            jitter: MAX_JITTER.saturating_sub(randomness),
             requested: Instant::now(),
             polls: 0,
             must_poll: false,
@@ -101,48 +112,44 @@ impl RetrySchedule {
 
     /// Keeps an offer scheduled while the votes are split. Its delay doubles with each offer.
     fn schedule_offer(&mut self, votes: &VoteCollector) {
-        let is_held_by_other = |outcome: &NodeOutcome| {
-            matches!(outcome, NodeOutcome::Answered(Answer::Queued { .. } | Answer::Taken { .. }))
-        };
-        let is_split =
-            votes.outcomes().any(NodeOutcome::is_done) && votes.outcomes().any(is_held_by_other);
+        let has_vote = votes.outcomes().any(NodeOutcome::is_done);
+        let is_split = has_vote && votes.outcomes().any(is_held_by_other);
 
         if !is_split {
             self.offer = None;
         } else if self.offer.is_none() {
-            let keep = self.slowest.saturating_mul(1 << self.offers.min(16)).min(MAX_KEEP);
-            self.offer = Some(due_after(keep));
+            let doublings = self.offers.min(MAX_KEEP_DOUBLINGS);
+            let factor = 2_u32.saturating_pow(doublings);
+            let keep_for = self.slowest.saturating_mul(factor).min(MAX_KEEP);
+            self.offer = Some(due_after(keep_for));
         }
     }
 
     /// Returns the time between requests to the nodes that have not granted, with jitter.
     fn poll_interval(&self) -> Duration {
         let interval = if self.must_poll {
-            POLL_BACKOFF.delay(self.polls.saturating_add(1), 50).min(self.longest)
+            let next_poll = self.polls.saturating_add(1);
+            POLL_BACKOFF.delay(next_poll, NO_JITTER).min(self.longest)
         } else {
             self.longest
         };
-        interval.saturating_mul(self.spread).checked_div(100).unwrap_or(interval)
+
+        // The jitter only shortens the interval.
+        let percent = 100_u32.saturating_sub(self.jitter.into());
+        interval.saturating_mul(percent).checked_div(100).unwrap_or(interval)
     }
 
-    /// Returns the time until a quorum of keys expires without renewal. Expiry triggers no
-    /// hand-off.
+    /// Returns the time until a quorum of keys expires without renewal, plus a margin and jitter.
+    /// The waiter must poll then, because expiry triggers no hand-off.
     fn free_after(&self, votes: &VoteCollector) -> Duration {
-        let free_after = |outcome: &NodeOutcome| match outcome {
-            NodeOutcome::Answered(Answer::Queued { remaining } | Answer::Taken { remaining }) => {
-                remaining.unwrap_or(Duration::MAX)
-            }
-            NodeOutcome::Answered(_) => Duration::ZERO,
-            NodeOutcome::Pending | NodeOutcome::Failed(_) => Duration::MAX,
-        };
-        let mut all: PerNode<Duration> = votes.outcomes().map(free_after).collect();
-        all.sort_unstable();
-        let index = quorum(all.len()).saturating_sub(1);
-        let free_after = all.get(index).copied().unwrap_or(Duration::MAX);
+        let mut soonest_first: PerNode<Duration> = votes.outcomes().map(time_until_free).collect();
+        soonest_first.sort_unstable();
 
-        // Add 2 ms in case the node's clock lags, and up to 20 ms of jitter.
-        let later = 102_u32.saturating_sub(self.spread);
-        free_after.saturating_add(Duration::from_millis(later.into()))
+        let last_of_quorum = quorum(soonest_first.len()).saturating_sub(1);
+        let quorum_free_after = soonest_first.get(last_of_quorum).copied().unwrap_or(Duration::MAX);
+
+        let jitter = Duration::from_millis(self.jitter.into());
+        quorum_free_after.saturating_add(EXPIRY_MARGIN).saturating_add(jitter)
     }
 
     /// Whether the votes stay split although no node has queued this waiter. Without the ACL
@@ -168,6 +175,22 @@ impl RetrySchedule {
                 self.offers = self.offers.saturating_add(1);
             }
         }
+    }
+}
+
+/// Whether the node refused or queued the waiter, because another owner has the key.
+fn is_held_by_other(outcome: &NodeOutcome) -> bool {
+    matches!(outcome, NodeOutcome::Answered(Answer::Queued { .. } | Answer::Taken { .. }))
+}
+
+/// Returns the time until another owner's key expires on a node, or `Duration::MAX` if that is unknown.
+fn time_until_free(outcome: &NodeOutcome) -> Duration {
+    match outcome {
+        NodeOutcome::Answered(Answer::Queued { remaining } | Answer::Taken { remaining }) => {
+            remaining.unwrap_or(Duration::MAX)
+        }
+        NodeOutcome::Answered(_) => Duration::ZERO,
+        NodeOutcome::Pending | NodeOutcome::Failed(_) => Duration::MAX,
     }
 }
 

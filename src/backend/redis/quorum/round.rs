@@ -116,9 +116,13 @@ impl Round {
         &self.outcomes
     }
 
+    /// Marks the nodes that have not replied as failed.
     fn give_up(&mut self, failure: &NodeFailure) {
-        let pending = self.outcomes.iter_mut().filter(|o| **o == NodeOutcome::Pending);
-        pending.for_each(|outcome| *outcome = NodeOutcome::Failed(failure.clone()));
+        for outcome in &mut self.outcomes {
+            if *outcome == NodeOutcome::Pending {
+                *outcome = NodeOutcome::Failed(failure.clone());
+            }
+        }
     }
 }
 
@@ -126,12 +130,20 @@ pub(super) fn as_reported(reply: &Reply) -> NodeOutcome {
     reply.outcome().clone().into()
 }
 
-/// How many further successes must arrive before a decision is possible. Waking the caller for each
-/// of them would be wasted work. After any other outcome, every reply matters.
-pub(super) fn replies_needed<'a>(outcomes: impl Iterator<Item = &'a NodeOutcome> + Clone) -> usize {
-    if outcomes.clone().any(|outcome| !outcome.is_done() && *outcome != NodeOutcome::Pending) {
-        return 1;
+/// Returns how many further replies must arrive before a decision is possible.
+///
+/// While all replies are successes, that is the rest of a quorum, and waking the caller for each of
+/// them would be wasted work. After any other outcome, every reply matters.
+pub(super) fn replies_needed<'a>(outcomes: impl Iterator<Item = &'a NodeOutcome>) -> usize {
+    let mut nodes = 0_usize;
+    let mut successes = 0_usize;
+    for outcome in outcomes {
+        nodes = nodes.saturating_add(1);
+        if outcome.is_done() {
+            successes = successes.saturating_add(1);
+        } else if *outcome != NodeOutcome::Pending {
+            return 1;
+        }
     }
-    let done = outcomes.clone().filter(|outcome| outcome.is_done()).count();
-    quorum(outcomes.count()).saturating_sub(done).max(1)
+    quorum(nodes).saturating_sub(successes).max(1)
 }

@@ -77,13 +77,15 @@ fn may_win_tie<'a>(
     outcomes: impl Iterator<Item = &'a NodeOutcome> + Clone,
     rivals: &[Option<u64>],
 ) -> bool {
-    let rivals = rivals.iter().flatten().copied();
-    let quorum = quorum(outcomes.clone().count());
-    let has_won = |rival: u64| rivals.clone().filter(|other| *other == rival).count() >= quorum;
-    if rivals.clone().any(has_won) {
-        return false;
+    let fleet_size = outcomes.clone().count();
+    for rival in rivals.iter().flatten() {
+        let keys_of_rival = rivals.iter().filter(|other| **other == Some(*rival)).count();
+        if keys_of_rival >= quorum(fleet_size) {
+            return false;
+        }
     }
 
+    // A node replies `Overtaken` if its key's owner started later, and `Taken` otherwise.
     let has_earlier_owner = outcomes
         .clone()
         .any(|outcome| matches!(outcome, NodeOutcome::Answered(Answer::Taken { .. })));

@@ -64,15 +64,18 @@ impl FinalVotes<'_> {
 
     /// Sends the swaps, of which there is one for each node whose vote counts.
     fn swap(&self, mut swaps: Vec<Option<Request>>, timeout: Duration) -> Round {
-        let initial = self.quorum.drivers.iter().zip(&swaps).map(|(driver, swap)| {
+        // A node without a swap has failed from the start.
+        let mut outcomes = Vec::with_capacity(swaps.len());
+        for (driver, swap) in self.quorum.drivers.iter().zip(&swaps) {
             if swap.is_some() {
-                return NodeOutcome::Pending;
+                outcomes.push(NodeOutcome::Pending);
+            } else {
+                let failure = driver.view().status().state.grant_failure();
+                outcomes.push(NodeOutcome::Failed(failure.unwrap_or(NodeFailure::NotAsked)));
             }
-            let failure = driver.view().status().state.grant_failure();
-            NodeOutcome::Failed(failure.unwrap_or(NodeFailure::NotAsked))
-        });
+        }
 
-        Round::start(initial.collect(), |reply_to| {
+        Round::start(outcomes, |reply_to| {
             if let Some(swap) = swaps.get_mut(reply_to.index()).and_then(Option::take) {
                 self.quorum.submit(swap, timeout, reply_to);
             }

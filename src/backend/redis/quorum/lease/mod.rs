@@ -139,6 +139,7 @@ impl Lease {
         if state.lease().is_released() {
             return None;
         }
+        // A lost or detaching lease is released when its validity ends.
         if !state.lease().is_held() {
             return Some(end);
         }
@@ -147,30 +148,35 @@ impl Lease {
         let now = state.claim.now();
         let latest = if state.is_settled { end } else { end.min(now.plus(SETTLED_AFTER)) };
 
-        match self.params.renew_every {
-            Some(renew_every) if end < state.lease().hold_until() => {
-                let due = self.next_renewal(renew_every, now, end);
-                Some(due.min(latest))
-            }
-            _ => Some(latest),
+        let Some(renew_every) = self.params.renew_every else { return Some(latest) };
+        let has_reached_max_hold = end >= state.lease().hold_until();
+        if has_reached_max_hold {
+            return Some(latest);
         }
+
+        let due = self.next_renewal(renew_every, now, end);
+        Some(due.min(latest))
     }
 
     /// Returns when to renew a lock whose validity lasts until `end`.
     fn next_renewal(&self, renew_every: Duration, now: Moment, end: Moment) -> Moment {
         if self.loss.is_at_risk() {
             // Retry more often as expiry approaches, but never in a tight loop.
-            let delay = end.since(now).checked_div(4).unwrap_or_default().min(renew_every);
+            let remaining = end.since(now);
+            let share = remaining.checked_div(RETRY_DELAY_DIVISOR).unwrap_or_default();
+            let delay = share.min(renew_every);
             let min_delay = self.params.node_timeout.min(MIN_RETRY_DELAY);
             return now.plus(delay.max(min_delay));
         }
 
         // The interval counts from the start of the current validity period.
         let validity = valid_for(self.params.ttl, self.params.drift);
-        let due = end.before(validity.saturating_sub(renew_every));
+        let remaining_when_due = validity.saturating_sub(renew_every);
+        let due = end.before(remaining_when_due);
 
         // Rounding batches the renewals of locks of similar age.
-        let slice = SLICE.min(renew_every.checked_div(8).unwrap_or_default());
+        let longest_slice = renew_every.checked_div(MIN_SLICES_PER_INTERVAL).unwrap_or_default();
+        let slice = SLICE.min(longest_slice);
         due.rounded_down(slice).max(now)
     }
 
@@ -432,6 +438,10 @@ impl Lease {
 
 /// Renewals that are due within this time are sent together.
 const SLICE: Duration = Duration::from_millis(10);
+/// A short renewal interval gets shorter slices, so that rounding takes little of it.
+const MIN_SLICES_PER_INTERVAL: u32 = 8;
+/// A lock at risk is renewed again after its remaining validity divided by this.
+const RETRY_DELAY_DIVISOR: u32 = 4;
 /// The time after a grant by which all healthy nodes should have replied.
 const SETTLED_AFTER: Duration = Duration::from_millis(100);
 /// The minimum delay between renewals of a lock at risk, unless the node timeout is shorter.

@@ -148,8 +148,8 @@ impl KnownPause {
         let supersedes_known = stored.revision >= known.revision || was_written_later;
 
         if stored != known && supersedes_known {
-            // A resumption that found no pause keeps an earlier time, and would allow catching up.
-            // Its revision shows when it was written.
+            // A resumption that found no pause keeps its earlier time, so the occurrences during the
+            // lost pause would become due. Date it by its revision, a timestamp since 0.1.4.
             let is_resumption = known.is_open() && !stored.is_open();
             let has_missed_pause = is_resumption && stored.unix_ms < known.unix_ms;
             if has_missed_pause {
@@ -180,8 +180,11 @@ impl KnownTrigger {
         debug_assert!(!self.closed.is_open(), "a replica remembers no open trigger");
         self.closed_by = self.closed_by.min(now);
 
-        // After a loss, a new request also has a lower revision.
-        let is_outdated = stored.precedes(self.closed) && stored.unix_ms <= self.closed_by;
+        // A record is outdated if it is older than the known closing by both revision and time. The
+        // revision alone is not enough, because it starts over after a loss.
+        let has_lower_revision = stored.precedes(self.closed);
+        let predates_closing = stored.unix_ms <= self.closed_by;
+        let is_outdated = has_lower_revision && predates_closing;
         if stored.is_open() {
             // An outdated request has already been started or withdrawn.
             return if is_outdated { self.closed } else { stored };

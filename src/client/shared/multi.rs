@@ -2,11 +2,7 @@
 
 use std::{borrow::Borrow, pin::pin, time::Duration};
 
-use futures::{
-    FutureExt, StreamExt,
-    future::join_all,
-    stream::{FuturesOrdered, FuturesUnordered},
-};
+use futures::{FutureExt, StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -73,7 +69,8 @@ impl<G: Borrow<LockGuard> + Into<LockGuard>> AllGuard<G> {
     pub fn cancellation_token(&self) -> CancellationToken {
         self.losses().for_each(LossSignal::add_worker);
 
-        // All locks cancel one shared token. `share` returns the token of an earlier call, if any.
+        // The first call stores one token in every lock. Later calls get that token back from the first
+        // lock, and drop their new one.
         let mut shared = CancellationToken::new();
         for loss in self.losses() {
             shared = loss.listeners().share(shared);
@@ -126,16 +123,19 @@ impl<G: Borrow<LockGuard> + Into<LockGuard>> AllGuard<G> {
         let releases = self.guards.into_iter().map(|guard| guard.into().release());
         let results = join_all(releases).boxed().await;
 
-        // Return the last loss or, if there is none, the last error.
-        let mut outcome = Ok(());
+        let mut last_loss = None;
+        let mut last_other_error = None;
         for result in results {
-            let Err(error) = result else { continue };
-            let has_earlier_loss = outcome.as_ref().is_err_and(ReleaseError::is_lost);
-            if error.is_lost() || !has_earlier_loss {
-                outcome = Err(error);
+            match result {
+                Ok(()) => {}
+                Err(error) if error.is_lost() => last_loss = Some(error),
+                Err(error) => last_other_error = Some(error),
             }
         }
-        outcome
+        match last_loss.or(last_other_error) {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 }
 
@@ -273,7 +273,7 @@ impl Locker {
             let next = self.acquire_or_explain::<G>(name, &params).await;
             held.push(next.map_err(|error| error.waited(began.elapsed()))?);
 
-            // After the first lock, try all others at once. A call that cannot wait must not, because
+            // After the first lock, try the others concurrently. A call that cannot wait must not, because
             // two callers with overlapping sets could then both be refused.
             let may_wait = began.elapsed() < wait;
             if held.len() == 1 && may_wait {
@@ -323,16 +323,16 @@ impl Locker {
 
         // Keep each guard until the first failure, and release the others.
         let mut prefix = Vec::new();
-        let mut releases = FuturesOrdered::new();
+        let mut releases = Vec::new();
         let mut has_failed = false;
         for result in results {
             match result {
-                Ok(guard) if has_failed => releases.push_back(guard.into().release()),
+                Ok(guard) if has_failed => releases.push(guard.into().release()),
                 Ok(guard) => prefix.push(guard),
                 Err(_) => has_failed = true,
             }
         }
-        releases.collect::<Vec<_>>().await;
+        join_all(releases).await;
         prefix
     }
 

@@ -94,7 +94,7 @@ impl VoteCollector {
         }
     }
 
-    /// Passes a reply to the lease. Returns its latency, or zero if it is stale or a hand-off.
+    /// Passes a reply to the lease. Returns its latency, or zero if it is stale or has waited in a queue.
     fn note(&mut self, delivery: &Delivery, now: Moment) -> Duration {
         let reply = &delivery.reply;
         // Read this first, because recording the reply replaces the outcome.
@@ -108,14 +108,14 @@ impl VoteCollector {
         node.is_in_doubt = delivery.is_in_doubt;
 
         // A grant shows how the key got onto the node, unless a renewal has already confirmed it.
-        let is_hand_off = !reply.later().is_zero();
+        let has_waited = !reply.later().is_zero();
         if let Ok(Answer::Done | Answer::Counted(_)) = reply.outcome() {
-            let is_direct = was_pending && !is_hand_off;
+            let is_direct = was_pending && !has_waited;
             let set_at = reply.sent().plus(reply.later());
             node.origin.get_or_insert(origin(is_direct, set_at, self.prompt_until));
         }
 
-        if is_hand_off { Duration::ZERO } else { now.since(reply.sent()) }
+        if has_waited { Duration::ZERO } else { now.since(reply.sent()) }
     }
 
     /// Sets the time after which a hand-off counts as late.

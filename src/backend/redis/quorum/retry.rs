@@ -25,7 +25,7 @@ const MIN_KEEP: Duration = Duration::from_micros(500);
 /// How often that time doubles at most, so that the factor cannot overflow.
 const MAX_KEEP_DOUBLINGS: u32 = 16;
 
-/// The largest jitter of a waiter, in percent of its poll interval and in milliseconds after an expiry.
+/// The largest jitter, which keeps waiters that started together from polling in lockstep.
 const MAX_JITTER: u8 = 20;
 /// The `randomness` for which [`Backoff::delay`] adds no jitter of its own.
 const NO_JITTER: u32 = 50;
@@ -58,8 +58,10 @@ impl Again {
 pub(super) struct RetrySchedule {
     /// The longest interval between polls.
     longest: Duration,
-    /// At most [`MAX_JITTER`]. It keeps waiters that started together from polling in lockstep.
-    jitter: u8,
+    /// The share of each poll interval that this waiter waits, from 80 to 100.
+    poll_percent: u32,
+    /// How long this waiter delays a poll after a key's expiry, beyond [`EXPIRY_MARGIN`].
+    expiry_jitter: Duration,
     /// When the latest poll was sent.
     requested: Instant,
     /// The number of polls of nodes that cannot notify the waiter.
@@ -77,10 +79,11 @@ impl RetrySchedule {
     pub(crate) fn new(params: &LockParams, owner: OwnerId) -> Self {
         // The lowest byte of an owner ID is random.
         let [random_byte, ..] = owner.bits().to_le_bytes();
-        let randomness = random_byte % (MAX_JITTER + 1);
+        let jitter = MAX_JITTER.saturating_sub(random_byte % (MAX_JITTER + 1));
         Self {
             longest: params.ttl.min(MAX_POLL_INTERVAL),
-            jitter: MAX_JITTER.saturating_sub(randomness),
+            poll_percent: 100_u32.saturating_sub(jitter.into()),
+            expiry_jitter: Duration::from_millis(jitter.into()),
             requested: Instant::now(),
             polls: 0,
             must_poll: false,
@@ -134,9 +137,7 @@ impl RetrySchedule {
             self.longest
         };
 
-        // The jitter only shortens the interval.
-        let percent = 100_u32.saturating_sub(self.jitter.into());
-        interval.saturating_mul(percent).checked_div(100).unwrap_or(interval)
+        interval.saturating_mul(self.poll_percent).checked_div(100).unwrap_or(interval)
     }
 
     /// Returns the time until a quorum of keys expires without renewal, plus a margin and jitter.
@@ -148,8 +149,7 @@ impl RetrySchedule {
         let last_of_quorum = quorum(soonest_first.len()).saturating_sub(1);
         let quorum_free_after = soonest_first.get(last_of_quorum).copied().unwrap_or(Duration::MAX);
 
-        let jitter = Duration::from_millis(self.jitter.into());
-        quorum_free_after.saturating_add(EXPIRY_MARGIN).saturating_add(jitter)
+        quorum_free_after.saturating_add(EXPIRY_MARGIN).saturating_add(self.expiry_jitter)
     }
 
     /// Whether the votes stay split although no node has queued this waiter. Without the ACL

@@ -85,7 +85,7 @@ fn may_win_tie<'a>(
         }
     }
 
-    // A node replies `Overtaken` if its key's owner started later, and `Taken` otherwise.
+    // A node replies `Overtaken` if its key's owner is known to have started later, and `Taken` otherwise.
     let has_earlier_owner = outcomes
         .clone()
         .any(|outcome| matches!(outcome, NodeOutcome::Answered(Answer::Taken { .. })));

@@ -88,23 +88,24 @@ impl Locker {
 
             // 2. Collect the permits while the gate is valid.
             let requests = try_join_all((0..wanted).map(|_| self.take_slot(slots, left())));
-            let loss = if let Some(collected) = gate.run_step(requests).await {
-                let mut guards = collected.map_err(|error| {
+            let loss = match gate.run_step(requests).await {
+                None => self.expired(&gate, &params, elapsed()),
+                Some(Err(error)) => {
                     let cause = || format!("fewer than {wanted} permits are free");
-                    error.waited(elapsed()).held_because(cause)
-                })?;
-                guards.sort_by(|a, b| a.resource().cmp(b.resource()));
-
-                // 3. Release the gate, and extend the permits, which have aged during the wait.
-                gate.release().await.ok();
-                join_all(guards.iter().map(|guard| guard.refresh(&params))).await;
-
-                match guards.iter().find(|guard| guard.is_lost()) {
-                    Some(lost) => self.expired(lost, &params, elapsed()),
-                    None => return Ok(AllGuard { guards }),
+                    return Err(error.waited(elapsed()).held_because(cause));
                 }
-            } else {
-                self.expired(&gate, &params, elapsed())
+                Some(Ok(mut guards)) => {
+                    guards.sort_by(|a, b| a.resource().cmp(b.resource()));
+
+                    // 3. Release the gate, and extend the permits, which have aged during the wait.
+                    gate.release().await.ok();
+                    join_all(guards.iter().map(|guard| guard.refresh(&params))).await;
+
+                    let Some(lost) = guards.iter().find(|guard| guard.is_lost()) else {
+                        return Ok(AllGuard { guards });
+                    };
+                    self.expired(lost, &params, elapsed())
+                }
             };
 
             // 4. The gate or a permit was lost. Start over if any time is left.

@@ -33,7 +33,7 @@ fn check_grants(facts: &Facts<'_>) -> Vec<Finding> {
         // A guard that was never valid overlaps nothing.
         let was_granted_expired = hold.valid_until == hold.granted_at;
         if was_granted_expired {
-            findings.extend(expired_grant(facts, hold));
+            findings.extend(report_expired_grant(facts, hold));
             continue;
         }
 
@@ -93,7 +93,7 @@ fn hidden_holder(facts: &Facts<'_>, hold: &Hold<'_>) -> Option<Finding> {
 }
 
 /// Reports a guard that had expired when its call returned.
-fn expired_grant(facts: &Facts<'_>, hold: &Hold<'_>) -> Option<Finding> {
+fn report_expired_grant(facts: &Facts<'_>, hold: &Hold<'_>) -> Option<Finding> {
     // In real time, the process can be paused between the call's return and its record.
     if !facts.history.profile.is_virtual {
         return None;

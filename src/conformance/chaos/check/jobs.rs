@@ -174,12 +174,13 @@ fn lost_completion(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) ->
     // Stalls and latency can have made a node miss the read.
     let mut missed: Vec<_> = faults.delays(second.client(), reading).collect();
 
-    // If the write was confirmed, a majority stored it. The nodes that missed it then only matter
-    // if the data losses since the write, and the absences during the read, leave no quorum.
+    // An unconfirmed write may be missing on any absent node. A confirmed one is on a majority, so the
+    // nodes that missed it only matter if later data losses and the absences during the read leave no quorum.
     let losses = faults.during(Effect::LostRecords, between);
     let absences = faults.absences(second.client(), reading);
     let has_quorum_failed = faults.leave_no_quorum(losses.chain(absences));
-    if !first.is_recorded || has_quorum_failed {
+    let do_missed_writes_count = !first.is_recorded || has_quorum_failed;
+    if do_missed_writes_count {
         missed.extend(faults.absences(first.hold.client(), recording));
     }
 

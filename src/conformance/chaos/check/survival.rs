@@ -166,7 +166,7 @@ fn is_long_stall(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool {
     let is_slow = faults.during(Effect::Latency, recent).any(|span| span.affects(client));
     let retry = if stalled > 0 && is_slow { retry_time(facts) } else { 0 };
 
-    // A survivable stall can leave only a sixth of the TTL to renew, so a third is always enough.
+    // A holder that had a quorum throughout the last third of its TTL, plus any retry, should have renewed.
     let time_to_renew = facts.ttl / 3 + retry;
     let last_chance = Period::new(hold.valid_until.saturating_sub(time_to_renew), recent.to);
     let had_time_to_renew = faults.time_without_quorum(&stalls, margin, last_chance) == 0;
@@ -186,7 +186,7 @@ fn is_reclaim_too_slow(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bo
         return false;
     }
 
-    // Collect the data losses after which the holder could reach no quorum without latency.
+    // Collect the data losses after which latency affected so many nodes that every quorum was slow.
     let faults = &facts.faults;
     let mut slow_losses = Vec::new();
     for loss in faults.during(Effect::Quarantine, recent) {

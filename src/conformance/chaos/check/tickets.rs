@@ -172,12 +172,17 @@ impl Ticket<'_> {
 
         // A quarantine that had ended before the lock was detached cannot affect the ticket.
         let since_detach = Period::new(self.hold.work_ended, at);
-        let since_request = Period::new(self.hold.requested_at, at);
         let quarantines: Vec<_> = faults
             .outages(since_detach)
             .filter(|span| span.fault.has(Effect::Quarantine))
             .collect();
-        if quarantines.is_empty() || !faults.any(Effect::Quarantine, since_request) {
+        if quarantines.is_empty() {
+            return false;
+        }
+
+        // `outages` includes the recovery. The fault itself must also overlap the time since the request.
+        let since_request = Period::new(self.hold.requested_at, at);
+        if !faults.any(Effect::Quarantine, since_request) {
             return false;
         }
 

@@ -18,7 +18,10 @@ impl Fleet {
 
             // 2. The first inspection of a node clears nothing, because its `fleet admit` may predate the
             //    other nodes' records.
-            let node = view.ttls.recorded.entry(index).or_insert(current);
+            let Some(node) = view.ttls.recorded.get_mut(&index) else {
+                view.ttls.recorded.insert(index, current);
+                continue;
+            };
 
             // 3. A newer `fleet admit` discards the earlier TTLs. Otherwise, the longest TTL only grows.
             if cleared > node.cleared {

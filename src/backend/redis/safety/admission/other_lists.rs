@@ -121,6 +121,8 @@ impl InspectedNode<'_> {
     /// Returns the earliest time for a fleet's first admission, after a quarantine for `lost_ttl`: when that
     /// has elapsed on every node, or when this client has watched for another list itself.
     pub(super) fn first_admission_at(self, lost_ttl: Duration) -> Moment {
+        debug_assert!(!self.view.nodes.is_empty(), "the inspected node is in the view");
+
         // A short TTL does not make a slow node reply sooner.
         let watch = self.fleet.with_drift(DEFAULT_TTL);
 

@@ -131,8 +131,12 @@ fn mistaken_settings_get_advice_that_is_safe_to_follow() {
         |scheme: &str| format!("{scheme}://127.0.0.1:{port}/0,{scheme}://localhost:{port}/0");
     for (option, value, advice) in [
         ("--nodes", lists("redis-cluster"), "choose one deployment"),
-        ("--nodes", format!("{0}/0,{0}/1", fleet[0].url()), "correct or remove one entry"),
-        ("--nodes", lists("redis"), "correct or remove one entry"),
+        (
+            "--nodes",
+            format!("{0}/0,{0}/1", fleet[0].url()),
+            "one entry, in the same way in every program",
+        ),
+        ("--nodes", lists("redis"), "one entry, in the same way in every program"),
         ("--key-prefix", String::new(), "the prefix of the other programs"),
         #[cfg(feature = "postgres")]
         ("--nodes", lists("postgres"), "choose one primary"),
@@ -149,10 +153,8 @@ fn same_servers_at_other_addresses_work_with_their_old_names() {
     let published = |index: usize| format!("redis://localhost:{}", fleet[index].port());
     let refused =
         run(&fleet, &["run", "-n", "--nodes", &[0, 1, 2].map(published).join(","), "job", "true"]);
-    assert!(
-        stderr(&refused).contains("set named_nodes with the names in that list"),
-        "{refused:?}"
-    );
+    let advice = "set named_nodes, and give each server exactly its own name from that list";
+    assert!(stderr(&refused).contains(advice), "{refused:?}");
 
     let config = tempfile::NamedTempFile::new().unwrap();
     let names =

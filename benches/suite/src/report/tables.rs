@@ -79,7 +79,7 @@ pub const PUBLISHED: &[Table] = &[
         about: "each contender is a process that calls `acquire`, holds the lock for 1 ms, and requests \
              it again. The round trip is 1 ms. A release hands the lock to the next waiter, whereas \
              rslock's waiters retry after a random delay. Waits are cut off when the run ends, which \
-             understates starvation.",
+             understates starvation. On loopback, rslock can have the higher throughput.",
         columns: CONTENTION,
     },
     Table {

@@ -61,7 +61,7 @@ impl fmt::Display for QuarantineReason {
             }
             Self::LateNode => {
                 "the fleet looks new, and another node is missing or was late; let one \
-                 locking client wait for 15 s, and for as long as a node loads its data"
+                 locking client wait for 15 s, or longer if a TTL exceeds 10 s or a node is loading its data"
             }
             Self::Evicts => {
                 "it can evict locks, and is used by a client that cannot protect them (an earlier release, \

@@ -347,7 +347,7 @@ fn diagnosis(info: &str, denied: &str, client_unix_ms: u64, is_mirrored: bool) -
 
     let mut problems = Vec::new();
     if !server.is_master {
-        problems.push("is a replica: use the address of its master".to_owned());
+        problems.push("is a replica: use the address of its master, or a redis-sentinel:// URL if sentinels manage it".to_owned());
     }
     if let Some(problem) = server.eviction_problem(is_mirrored) {
         problems.push(problem.to_owned());

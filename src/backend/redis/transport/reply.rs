@@ -51,7 +51,7 @@ pub(crate) fn is_transient(error: &str) -> bool {
 /// Appends the remedy to errors that are caused by the server's configuration.
 fn with_advice(error: &str) -> String {
     let advice = if ErrorCode::CrossSlot.appears_in(error) {
-        r#"; this server requires all keys in one slot: set key_prefix("{quorumlock}:") in every client"#
+        r#"; this server requires all keys in one slot: stop all clients, and set key_prefix("{quorumlock}:") in each"#
     } else if is_migration(error) {
         "; locks cannot be acquired or released until the slot migration finishes"
     } else {

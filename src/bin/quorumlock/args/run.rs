@@ -33,13 +33,13 @@ pub(crate) struct Run {
     ///
     /// On SQLite, a run also waits for up to 30 s while other processes keep committing to the
     /// file, and as long again to release its lock. The first run on empty Redis servers that have
-    /// just started waits for up to 11 s, and fails if -w is shorter.
+    /// just started waits for up to 15 s with the default TTL, and fails if -w is shorter.
     #[arg(short = 'n', long, aliases = ["nb", "nonblock"], conflicts_with = "wait")]
     pub(crate) no_wait: bool,
     /// Maximum time to wait for the lock, such as 30s or 5m [default: no limit]
     ///
-    /// Time spent connecting or waiting for a quarantine counts towards this limit. Unreachable
-    /// servers are retried for TIME, but at least 2 s; without this option, for 5 s.
+    /// Time spent connecting or waiting for a quarantine counts towards this limit. Servers that are
+    /// unreachable at startup are retried for TIME, but at least 2 s; without this option, for 5 s.
     ///
     /// Unlike with flock, -w 0 is not -n: it also fails in the quarantine after a server's restart.
     ///

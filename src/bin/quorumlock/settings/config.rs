@@ -167,7 +167,9 @@ fn check_named_nodes(text: &str) -> Result<(), String> {
     let Ok(Tables { named_nodes }) = toml::from_str(text) else { return Ok(()) };
     for (key, value) in &named_nodes {
         let is_url = value.get_ref().as_str().is_some_and(|text| text.contains("://"));
-        if !is_url && as_key(key).is_some_and(is_top_level) {
+        // A setting in another spelling must not become a server either.
+        let setting = key.to_lowercase().replace('-', "_");
+        if !is_url && as_key(&setting).is_some_and(is_top_level) {
             let line = line_at(text, value.span().start);
             return Err(format!("{}: {MISPLACED}", location(line, Some(key))));
         }
@@ -279,6 +281,7 @@ mod tests {
                 "line 3, key `key_prefix`: this is a top",
             ),
             ("[named_nodes]\nraw_lock_keys = true", "line 2, key `raw_lock_keys`: this is a top"),
+            ("[named_nodes]\nKey-Prefix = 'hunter2'", "line 2, key `Key-Prefix`: this is a top"),
             ("hunterX==", "line 1: "),
             ("identity = hunter2", "line 1, key `identity`: "),
             ("'redis://:hunter2@h' = 1", "line 1: unknown setting"),

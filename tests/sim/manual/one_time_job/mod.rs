@@ -1,27 +1,32 @@
 //! The recipes that use `once`: waiting for a one-time job, and throttling an alert.
 
-use std::{cell::Cell, error::Error, io, time::Duration};
+use std::{cell::Cell, error::Error, future::pending, io, time::Duration};
 
 use futures::future::join_all;
 use quorumlock::{
-    Locker, Once,
+    LockOptions, Locker, Once,
     sim::{LinkFaults, SimCluster},
+    store::MemoryStore,
 };
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::{
     fixture::{connect, process},
     support::{
         manual::assert_documented,
-        timing::{MINUTE, SECOND},
+        timing::{HOUR, MINUTE, SECOND},
     },
 };
 
 thread_local! {
     static MIGRATIONS: Cell<u32> = Cell::default();
+    static HANGS_ONCE: Cell<bool> = Cell::default();
 }
 
 async fn migrate() -> io::Result<()> {
+    if HANGS_ONCE.take() {
+        pending::<()>().await;
+    }
     sleep(5 * SECOND).await;
     MIGRATIONS.set(MIGRATIONS.get() + 1);
     Ok(())
@@ -47,6 +52,30 @@ async fn waiter_takes_over_from_a_crashed_replica() {
     };
     tokio::join!(process.run(wait_for_migration(&first)), crash_and_wait);
     assert_eq!(MIGRATIONS.get(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiter_takes_over_from_a_hung_replica_only_with_max_hold() {
+    for has_max_hold in [true, false] {
+        let store = MemoryStore::new();
+        let first = Locker::builder().store(store.clone()).connect().await.unwrap();
+        let second = Locker::builder().store(store).connect().await.unwrap();
+        HANGS_ONCE.set(true);
+
+        let hangs = async {
+            if has_max_hold {
+                wait_for_migration(&first).await.unwrap_err();
+            } else {
+                first.once("migration-42", HOUR, async |_| migrate().await).await.unwrap();
+            }
+        };
+        let waits = async {
+            sleep(SECOND).await;
+            wait_for_migration(&second).await.unwrap();
+        };
+        let finished = timeout(HOUR + MINUTE, async { tokio::join!(hangs, waits) }).await;
+        assert_eq!((finished.is_ok(), MIGRATIONS.take()), (has_max_hold, has_max_hold.into()));
+    }
 }
 
 /// Returns how many of four simultaneous callers send an alert, just after one of three nodes hangs.

@@ -1,7 +1,9 @@
 async fn wait_for_migration(locker: &Locker) -> Result<(), Box<dyn Error>> {
-    // The record expires after a month. Remove this call before then, or the migration runs again.
-    let month = Duration::from_secs(30 * 86_400);
-    while locker.once("migration-42", month, async |_| migrate().await).await? == Once::Running {
+    // Cancels a hung run, which would block every replica. Allow for your longest run.
+    let locker = locker.with_options(LockOptions::new().max_hold(Duration::from_secs(3600)));
+    // The migration runs again if its record is lost, so make it safe to repeat.
+    let forever = Duration::MAX;
+    while locker.once("migration-42", forever, async |_| migrate().await).await? == Once::Running {
         sleep(Duration::from_secs(1)).await;
     }
     Ok(())

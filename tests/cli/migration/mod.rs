@@ -140,7 +140,9 @@ async fn roll_out(warms_up: bool, versions: &[Version]) -> Findings {
     let replicas = [(); 2]
         .map(|()| Replica { version: Cell::new(Some(Version::Rslock)), turns: Cell::new(0) });
     let let_all_work = async || {
-        replicas.iter().for_each(|replica| replica.turns.set(0));
+        for replica in &replicas {
+            replica.turns.set(0);
+        }
         let have_worked = || replicas.iter().all(|replica| replica.turns.get() >= TURNS);
         eventually_async("every replica's turns", 3 * LIMIT, have_worked).await;
     };
@@ -156,7 +158,9 @@ async fn roll_out(warms_up: bool, versions: &[Version]) -> Findings {
                 let_all_work().await;
             }
         }
-        replicas.iter().for_each(|replica| replica.version.set(None));
+        for replica in &replicas {
+            replica.version.set(None);
+        }
     };
     tokio::join!(replicas[0].run(&fleet), replicas[1].run(&fleet), operator);
     FINDINGS.take()

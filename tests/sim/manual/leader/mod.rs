@@ -64,12 +64,12 @@ async fn naive_relay(locker: &Locker) -> Result<(), LeadError> {
 
 fn start(
     name: &'static str,
-    step: Step,
+    batch: Step,
     locker: Locker,
     stop: &CancellationToken,
 ) -> JoinHandle<Result<(), LeadError>> {
     let stop = stop.clone();
-    tokio::spawn(REPLICA.scope((name, step), async move { run_relay(&locker, &stop).await }))
+    tokio::spawn(REPLICA.scope((name, batch), async move { run_relay(&locker, &stop).await }))
 }
 
 fn has_worked(name: &str) -> bool {

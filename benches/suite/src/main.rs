@@ -44,7 +44,6 @@ mod results;
 mod round_trips;
 mod sharding;
 mod stores;
-mod targets;
 mod timeline;
 mod uncontended;
 
@@ -191,9 +190,6 @@ impl Arguments {
         }
         for table in report::all_tables(&data) {
             println!("\n{table}\n");
-        }
-        for line in targets::check(&data) {
-            println!("{line}");
         }
         println!("{}", data.gauge.text());
         if let Some(out) = self.out.filter(|_| !runs.is_empty()) {

@@ -72,8 +72,16 @@ impl History {
         log.longest_wait = log.longest_wait.max(wait);
     }
 
+    /// # Panics
+    ///
+    /// Panics unless each later holder had a larger token. The replay alone cannot show that, because a
+    /// fence loses no update with any distinct tokens.
     pub fn outcome(&self) -> Outcome {
         let Log { events, tokens, failed, longest_wait } = &*self.log();
+        let has_tokens = tokens.iter().any(|token| *token != 0);
+        let do_tokens_increase = tokens.is_sorted_by(|earlier, later| earlier < later);
+        assert!(!has_tokens || do_tokens_increase, "the tokens are out of order: {tokens:?}");
+
         Outcome {
             has_overlap: has_overlap(events),
             lost: lost_updates(events, &vec![0; tokens.len()]),
@@ -145,10 +153,20 @@ mod tests {
     }
 
     #[test]
-    fn late_write_loses_an_update_unless_its_token_is_lower() {
-        for (second_token, lost_with_fence) in [(2, 0), (1, 1)] {
+    fn repeated_or_lower_token_fails_the_trial() {
+        for second_token in [2, 1] {
             let history = History::default();
-            let late = history.read(1);
+            history.read(2).write();
+            history.read(second_token).write();
+            assert!(std::panic::catch_unwind(|| history.outcome()).is_err());
+        }
+    }
+
+    #[test]
+    fn late_write_loses_an_update_unless_its_token_is_lower() {
+        for (first_token, second_token, lost_with_fence) in [(1, 2, 0), (0, 0, 1)] {
+            let history = History::default();
+            let late = history.read(first_token);
             history.read(second_token).write();
             late.write();
 

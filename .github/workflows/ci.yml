@@ -33,7 +33,7 @@ jobs:
     outputs:
       stages: ${{ steps.list.outputs.stages }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - id: list
         run: |
           case $GITHUB_EVENT_NAME in
@@ -52,19 +52,22 @@ jobs:
         stage: ${{ fromJSON(needs.plan.outputs.stages) }}
     runs-on: ubuntu-latest
     timeout-minutes: 90
+    env:
+      # Each compiler adds lints, so a change is checked with a fixed one. The weekly run uses the newest.
+      RUST_VERSION: ${{ github.event_name == 'schedule' && 'stable' || '1.95' }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # Some stages build the previous release.
           fetch-depth: 0
-      - uses: mamba-org/setup-micromamba@v2
-      - run: rustup toolchain install stable --profile minimal --component rustfmt,clippy
-      - run: rustup default stable
+      - uses: mamba-org/setup-micromamba@v3
+      - run: rustup toolchain install "$RUST_VERSION" --profile minimal --component rustfmt,clippy
+      - run: rustup default "$RUST_VERSION"
       # The runner's AppArmor profile confines its MySQL to the system's data directory.
       - run: sudo apparmor_parser --remove /etc/apparmor.d/usr.sbin.mysqld || true
       - run: .ci/run ${{ matrix.stage }}
       # A search that passes can still leave findings to diagnose.
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: always()
         with:
           name: histories-${{ matrix.stage }}
@@ -81,7 +84,7 @@ jobs:
     runs-on: ${{ matrix.os }}
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: cargo test --features sim --test it --test sim -- --include-ignored
 
   # Tests the supported server versions. `tests/run` extracts the binary from each image so that
@@ -103,7 +106,7 @@ jobs:
     env:
       QUORUMLOCK_IMAGE: ${{ matrix.image }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: docker pull "$QUORUMLOCK_IMAGE"
       - run: sudo apparmor_parser --remove /etc/apparmor.d/usr.sbin.mysqld || true
       - run: tests/run --all
@@ -116,7 +119,7 @@ jobs:
     env:
       RUSTUP_TOOLCHAIN: nightly
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install nightly --profile minimal
       - run: sudo apparmor_parser --remove /etc/apparmor.d/usr.sbin.mysqld || true
       - run: cargo update

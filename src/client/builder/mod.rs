@@ -203,7 +203,8 @@ impl LockerBuilder {
     ///
     /// Clients normally verify that they use the same nodes by comparing `host:port`. With this
     /// method they compare names instead, which is useful when addresses change or differ between
-    /// clients. All clients must use the same names. A name must not contain commas or control
+    /// clients. **All clients must give each server the same name.** A name on another server can
+    /// stop all clients, or allow two holders. A name must not contain commas or control
     /// characters.
     pub fn named_nodes<N: AsRef<str>, U: AsRef<str>>(
         mut self,

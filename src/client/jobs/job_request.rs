@@ -148,8 +148,9 @@ impl KnownPause {
         let supersedes_known = stored.revision >= known.revision || was_written_later;
 
         if stored != known && supersedes_known {
-            // A resumption that found no pause keeps its earlier time, so the occurrences during the
-            // lost pause would become due. Date it by its revision, a timestamp since 0.1.4.
+            // If the servers had lost the pause, `resume` kept the time of the older record, so the
+            // occurrences during the pause would become due. Date the resumption by its revision, a
+            // timestamp since 0.1.4.
             let is_resumption = known.is_open() && !stored.is_open();
             let has_missed_pause = is_resumption && stored.unix_ms < known.unix_ms;
             if has_missed_pause {

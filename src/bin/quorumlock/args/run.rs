@@ -33,7 +33,8 @@ pub(crate) struct Run {
     ///
     /// On SQLite, a run also waits for up to 30 s while other processes keep committing to the
     /// file, and as long again to release its lock. The first run on empty Redis servers that have
-    /// just started waits for up to 15 s with the default TTL, and fails if -w is shorter.
+    /// just started waits for up to 15 s, or longer if --ttl or max_ttl exceeds 10 s, and
+    /// fails if -w is shorter.
     #[arg(short = 'n', long, aliases = ["nb", "nonblock"], conflicts_with = "wait")]
     pub(crate) no_wait: bool,
     /// Maximum time to wait for the lock, such as 30s or 5m [default: no limit]

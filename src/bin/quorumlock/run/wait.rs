@@ -191,7 +191,7 @@ fn cause_of_overrun(locker: &Locker) -> String {
     let nodes = node_states(locker);
     if is_quarantined(locker) {
         format!(
-            "a server has just started without data [{nodes}], so with the default TTL, the first lock takes up to 15 s"
+            "a server has just started without data [{nodes}], so unless a TTL or max_ttl exceeds 10 s, the first lock takes up to 15 s"
         )
     } else {
         format!("the client is still connecting [{nodes}]")

@@ -167,9 +167,11 @@ fn check_named_nodes(text: &str) -> Result<(), String> {
     let Ok(Tables { named_nodes }) = toml::from_str(text) else { return Ok(()) };
     for (key, value) in &named_nodes {
         let is_url = value.get_ref().as_str().is_some_and(|text| text.contains("://"));
-        // A setting in another spelling must not become a server either.
+        // `key-prefix` and `keyPrefix` must not become servers either.
         let setting = key.to_lowercase().replace('-', "_");
-        if !is_url && as_key(&setting).is_some_and(is_top_level) {
+        let is_setting =
+            as_key(&setting).is_some_and(|key| is_top_level(key) || key.ends_with("prefix"));
+        if is_setting && !is_url {
             let line = line_at(text, value.span().start);
             return Err(format!("{}: {MISPLACED}", location(line, Some(key))));
         }
@@ -282,6 +284,7 @@ mod tests {
             ),
             ("[named_nodes]\nraw_lock_keys = true", "line 2, key `raw_lock_keys`: this is a top"),
             ("[named_nodes]\nKey-Prefix = 'hunter2'", "line 2, key `Key-Prefix`: this is a top"),
+            ("[named_nodes]\nkeyPrefix = 'hunter2'", "line 2, key `keyPrefix`: this is a top"),
             ("hunterX==", "line 1: "),
             ("identity = hunter2", "line 1, key `identity`: "),
             ("'redis://:hunter2@h' = 1", "line 1: unknown setting"),

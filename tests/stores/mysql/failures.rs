@@ -150,7 +150,7 @@ async fn full_check_that_finds_the_entries_dropped_starts_a_quarantine() {
 
     // A failed call makes the next probe check everything.
     server.sql("DROP TABLE quorumlock_entries");
-    busy.get("x").await.unwrap_err();
+    busy.put("y", None, &Entry::new(None, SECS(60), "")).await.unwrap_err();
     busy.probe(&Probe::default()).await.unwrap_err();
 
     server.sql(MySqlStore::SCHEMA);

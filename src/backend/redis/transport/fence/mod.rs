@@ -52,7 +52,8 @@ const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// call that may have run.
 ///
 /// Create one per process and clone it. Clones share their connections, which close when the last
-/// clone is dropped. Calls need a tokio runtime, which should outlive the connection.
+/// clone is dropped. Changing a setting returns a separate connection, so do that before you clone it.
+/// Calls need a tokio runtime, which should outlive the connection.
 ///
 /// # Limits
 ///

@@ -9,12 +9,12 @@ source .ci/tools.sh
 # shellcheck disable=SC2034 # read by `.ci/run`
 release=(
     gate advisories semver toolchains features install
-    simulation-5000 chaos-120 chaos_docker chaos_released
+    simulation-5000 chaos_all_faults chaos_docker chaos_released chaos_adapter-{consul,kubernetes,zookeeper}
 )
 # shellcheck disable=SC2034
 rotation=(
     quickstart sqlx servers adapter-{consul,kubernetes,zookeeper} determinism models benchmarks
-    mutants-{1..3} simulation-20000 chaos-600 chaos_adapter-{consul,kubernetes,zookeeper}
+    mutants-{1..3} simulation-20000 chaos-600
 )
 
 run_stage() {
@@ -209,11 +209,23 @@ stage_chaos() {
     step env CHAOS_OUT="$results" CHAOS_SECONDS="$1" cargo test --all-features --release --test chaos
 }
 
+# Fails unless each deployment meets every fault that it declares, and its ledger rejects a stale write.
+stage_chaos_all_faults() {
+    docker version >/dev/null || skip "Docker is not available"
+    # The official image lacks the clock shim, so its deployment would not declare the clock fault.
+    export QUORUMLOCK_IMAGE=quorumlock/redis:8.0
+    docker image inspect "$QUORUMLOCK_IMAGE" &>/dev/null || step docker/build-images redis:8.0
+    create_results chaos
+    step env CHAOS_OUT="$results" CHAOS_ALL_FAULTS=1 CHAOS_SECONDS=120 CHAOS_LONG=redis-3,redis-docker \
+        cargo test --all-features --release --test chaos
+}
+
+# The same for an adapter.
 stage_chaos_adapter() {
     "stores/$1/tests/run" --install || skip "the servers for $1 cannot be installed"
     create_results "chaos-$1"
-    step must_run_tests env CHAOS_OUT="$results" CHAOS_NAME="$1" CHAOS_SECONDS=600 RUST_TEST_NOCAPTURE=1 \
-        "stores/$1/tests/run" chaos
+    step must_run_tests env CHAOS_OUT="$results" CHAOS_NAME="$1" CHAOS_ALL_FAULTS=1 CHAOS_SECONDS=600 \
+        RUST_TEST_NOCAPTURE=1 "stores/$1/tests/run" chaos
 }
 
 stage_chaos_docker() {

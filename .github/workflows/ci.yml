@@ -124,7 +124,7 @@ jobs:
       - run: sudo apparmor_parser --remove /etc/apparmor.d/usr.sbin.mysqld || true
       - run: cargo update
       - run: tests/run --all
-      # Only a search of this length must reach every fault and outcome. It is too long for a stage.
+      # Only a search of this length must reach every outcome. It is too long for a stage.
       - run: CHAOS_SECONDS=1800 cargo test --all-features --release --test chaos
       # Build the documentation with the docs.rs configuration.
       - run: cargo doc --no-deps --all-features

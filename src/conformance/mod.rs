@@ -221,14 +221,16 @@ impl<S: Store> Suite<S> {
     /// |---|---|
     /// | `CHAOS_SECONDS` | Overrides `duration` |
     /// | `CHAOS_SEED` | Overrides the first seed. It repeats the recipes and the draw of faults, but not the exact timing |
+    /// | `CHAOS_ALL_FAULTS=1` | Adds schedules until every fault has occurred, and one in which a fence must reject the write of a holder whose lock was freed |
+    /// | `CHAOS_FAULT=a,b` | Draws only these faults, to repeat such a schedule |
     /// | `CHAOS_OUT` | Saves each history in this directory as `NAME-SEED.jsonl`, with the store's [name](crate::store::Profile::name) and the commit that is checked out |
     /// | `CHAOS_NAME` | Replaces that name |
     ///
     /// # Errors
     ///
     /// Stops after the first schedule with a violation, and returns its seed and the relevant part of
-    /// its history. Also fails if a variable is invalid, a history cannot be saved, or the clients
-    /// are starved of CPU in three runs of a schedule.
+    /// its history. Also fails if a variable is invalid, a history cannot be saved, a required fault
+    /// never occurs, or the clients are starved of CPU in three runs of a schedule.
     ///
     /// # Cancel safety
     ///

@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     Failure, Suite,
     chaos::{
-        self, Deployment, Effect, Event, Finding, History, InProcess, Layer, Plan, Profile,
-        Setting, Stage, Summary,
+        self, Coverage, DISRUPTION, Deployment, Effect, Event, Finding, History, InProcess,
+        Launcher, Layer, Plan, Profile, STALE_WRITE, Setting, Stage, Summary,
     },
     network::{Connection, Fault, Network},
     random_prefix,
@@ -30,7 +30,6 @@ use crate::{
 /// The number of consecutive schedules without enough CPU time after which a search gives up.
 const MAX_STARVED: u32 = 3;
 
-const DISRUPTION: &str = "disruption";
 const NETWORK_FAULTS: [&str; 6] = [
     "partition",
     "lost replies",
@@ -42,11 +41,15 @@ const NETWORK_FAULTS: [&str; 6] = [
 
 /// Runs schedules with consecutive seeds until one fails or `duration` has passed. A schedule is
 /// one run of a random workload under random faults, whose history is then checked for violations.
+///
+/// With `CHAOS_ALL_FAULTS`, further schedules follow until the [`Coverage`] is complete.
 pub(super) async fn run<S: Store>(
     suite: &Suite<S>,
     duration: Duration,
 ) -> Result<(), Vec<Failure>> {
     let duration = number("CHAOS_SECONDS")?.map_or(duration, Duration::from_secs);
+    let needs_all_faults = number("CHAOS_ALL_FAULTS")?.is_some_and(|number| number != 0);
+    let mut only_faults = list("CHAOS_FAULT");
     let mut seed = match number("CHAOS_SEED")?.or(suite.chaos_seed) {
         // The bound keeps `seed += 1` from overflowing.
         Some(seed) => seed % (1 << 62),
@@ -59,32 +62,51 @@ pub(super) async fn run<S: Store>(
 
     let started = Instant::now();
     let mut total = Summary::default();
-    loop {
-        let (summary, failures) = run_seed(suite, seed).await?;
+    let mut coverage = Coverage::default();
+    let failures = loop {
+        let (summary, failures) = run_seed(suite, seed, &only_faults).await?;
         total.add(&summary);
-        if !failures.is_empty() || started.elapsed() >= duration {
-            println!("chaos up to seed {seed}: {total}\n  not reached: {:?}", total.unreached());
-            return if failures.is_empty() { Ok(()) } else { Err(failures) };
+        if !failures.is_empty() {
+            break failures;
+        }
+
+        if started.elapsed() >= duration {
+            if !needs_all_faults {
+                break Vec::new();
+            }
+            match coverage.next_faults(&total) {
+                Ok(Some(faults)) => only_faults = faults,
+                Ok(None) => break Vec::new(),
+                Err(message) => break vec![Failure { case: "chaos", message }],
+            }
         }
         seed += 1;
-    }
+    };
+
+    println!("chaos up to seed {seed}: {total}\n  not reached: {:?}", total.unreached());
+    if failures.is_empty() { Ok(()) } else { Err(failures) }
 }
 
 /// Runs and checks the schedule of `seed`. Returns an error if every run is inconclusive.
 async fn run_seed<S: Store>(
     suite: &Suite<S>,
     seed: u64,
+    only_faults: &[String],
 ) -> Result<(Summary, Vec<Failure>), Vec<Failure>> {
+    if !only_faults.is_empty() {
+        println!("chaos: starting {}", variables(seed, only_faults));
+    }
     for _ in 0..MAX_STARVED {
-        let (history, faults) = Schedule::new(suite, seed).run().await;
+        let schedule = Schedule::new(suite, seed, only_faults);
+        let history = schedule.run().await.map_err(|failure| vec![failure])?;
         let findings = chaos::check(&history);
-        let mut failures = violations(&history, &findings);
+        let mut failures = violations(&history, &findings, only_faults);
         failures.extend(save(&history).err());
 
         // Stalled clients excuse violations, so a pass without enough CPU time proves little.
         let is_inconclusive = failures.is_empty() && chaos::is_starved(&history);
         if !is_inconclusive {
-            return Ok((Summary::new(&history, &faults, &findings), failures));
+            return Ok((Summary::new(&history, &findings), failures));
         }
     }
 
@@ -99,6 +121,20 @@ fn number(variable: &'static str) -> Result<Option<u64>, Vec<Failure>> {
     text.parse().map(Some).map_err(|_| vec![Failure { case: variable, message }])
 }
 
+fn list(variable: &str) -> Vec<String> {
+    let text = env::var_os(variable).unwrap_or_default();
+    text.to_string_lossy().split_terminator(',').map(|item| item.trim().to_owned()).collect()
+}
+
+/// Returns the environment variables that select a schedule.
+fn variables(seed: u64, only_faults: &[String]) -> String {
+    if only_faults.is_empty() {
+        format!("CHAOS_SEED={seed}")
+    } else {
+        format!("CHAOS_SEED={seed} CHAOS_FAULT='{}'", only_faults.join(","))
+    }
+}
+
 /// A client follows a paused clock only while that is ahead of the system's.
 async fn outrun_system_clock() {
     let before = Instant::now();
@@ -109,8 +145,9 @@ async fn outrun_system_clock() {
 }
 
 /// Returns the first violation of each rule.
-fn violations(history: &History, findings: &[Finding]) -> Vec<Failure> {
+fn violations(history: &History, findings: &[Finding], only_faults: &[String]) -> Vec<Failure> {
     let seed = history.plan.seed;
+    let variables = variables(seed, only_faults);
     let mut reported_rules = BTreeSet::new();
     let mut failures = Vec::new();
 
@@ -120,7 +157,7 @@ fn violations(history: &History, findings: &[Finding]) -> Vec<Failure> {
         }
         let message = format!(
             "seed {seed} violates {finding}\n{}To repeat the schedule, run this test with \
-             CHAOS_SEED={seed}. Add CHAOS_OUT=<directory> to save its whole history.",
+             {variables}. Add CHAOS_OUT=<directory> to save its whole history.",
             finding.excerpt(history)
         );
         failures.push(Failure { case: "chaos", message });
@@ -159,14 +196,19 @@ struct Schedule<'a, S> {
 }
 
 impl<'a, S: Store> Schedule<'a, S> {
-    fn new(suite: &'a Suite<S>, seed: u64) -> Self {
+    fn new(suite: &'a Suite<S>, seed: u64, only_faults: &[String]) -> Self {
         let ttl = suite.chaos_ttl;
         let prefix = random_prefix();
         let drawn = Plan::draw(seed, &[Setting::Default, Setting::WithoutRenewal]);
         let plan = Plan { ttl, length: ttl * 4, pause: ttl / 10, prefix, ..drawn };
-        let mut plan = plan.with_ledger(ttl / 100).with_extra_recipe();
+        let mut plan =
+            plan.with_ledger(ttl / 100).with_extra_recipe().with_only_faults(only_faults);
+        // Without renewal, the lock would pass on even if it was never freed.
+        if plan.is_stale_write() {
+            plan.setting = Setting::Default;
+        }
         // The disruption tests the store most, so every other schedule has it, starting with the first.
-        if suite.disruption.is_some() && seed % 2 == 0 {
+        if only_faults.is_empty() && suite.disruption.is_some() && seed % 2 == 0 {
             let other = usize::try_from(seed / 2 % (1 << 30)).unwrap() % NETWORK_FAULTS.len();
             plan.only_faults = vec![DISRUPTION.to_owned(), NETWORK_FAULTS[other].to_owned()];
         }
@@ -174,7 +216,7 @@ impl<'a, S: Store> Schedule<'a, S> {
         Self { suite, plan, network: Arc::default(), observer, losses: RefCell::default() }
     }
 
-    async fn run(self) -> (History, Vec<&'static str>) {
+    async fn run(self) -> Result<History, Failure> {
         // Clients are numbered in the order of their start.
         let client = Cell::new(0);
         let launcher = InProcess::new(|| {
@@ -183,10 +225,30 @@ impl<'a, S: Store> Schedule<'a, S> {
             let network = Arc::clone(&self.network);
             Locker::builder().store(Connection::new(store, network, client.get()))
         });
-        let (mut history, faults) = chaos::run(&self, &launcher, &self.plan).await;
+        self.check_fault_names(&launcher)?;
+
+        let mut history = chaos::run(&self, &launcher, &self.plan).await;
         self.observer.close().await;
         self.declare_losses(&mut history);
-        (history, faults)
+        Ok(history)
+    }
+
+    /// A misspelled name would otherwise pass, as a schedule without faults.
+    fn check_fault_names(&self, launcher: &dyn Launcher) -> Result<(), Failure> {
+        if self.plan.is_stale_write() {
+            return Ok(());
+        }
+        let known: Vec<_> =
+            chaos::faults(self, launcher).into_iter().map(|(name, _)| name).collect();
+        for name in &self.plan.only_faults {
+            if !known.contains(&name.as_str()) {
+                let known = known.join(", ");
+                let message =
+                    format!("cannot draw {name:?}; choose {STALE_WRITE} alone, or from {known}");
+                return Err(Failure { case: "CHAOS_FAULT", message });
+            }
+        }
+        Ok(())
     }
 
     /// Only a disruption that changed the generation may lose writes, which is unknown at its start.

@@ -6,7 +6,7 @@ use quorumlock::conformance::chaos::{Excuse, Rule, SECOND, Summary};
 
 use crate::{
     planting::Rates,
-    results::{Total, WITH_RELEASED},
+    results::{Total, WITH_RELEASED, is_simulated},
 };
 
 /// The excuses for a second holder.
@@ -36,7 +36,6 @@ pub(crate) fn render(totals: &BTreeMap<String, Total>, findings: &str) -> String
     };
     let deployments = deployments(totals);
     let transfers = grouped(all.transfers.try_into().unwrap());
-    let stale_writes = grouped(all.stale_writes.try_into().unwrap());
     let causes = causes(&all);
     let rates = detection_rates(totals);
 
@@ -52,10 +51,11 @@ A search cannot prove that no bug remains, and this one covers no hosted service
 
 ## Deployments
 
-| Deployment | Version | Schedules | Contended grants | Kills | Violations | Longest recovery |
-|---|---|--:|--:|--:|--:|--:|
+| Deployment | Version | Minutes | Faults met | Contended grants | Kills | [Rejected writes](#the-ledger) | Violations | Longest recovery |
+|---|---|--:|--:|--:|--:|--:|--:|--:|
 {deployments}
-A grant is contended if another client requested the lock while it was held. Kills are the crashes of servers and clients, without those that are part of a failover or another fault. A recovery lasts from the end of the faults until every client has acquired a lock, and is measured only in schedules with default settings. Schedules whose clients were starved of CPU count only if they failed.
+In a release, each deployment must meet every kind of fault that it declares at least once. With a released client, it runs only one schedule. Simulated minutes are virtual.
+A grant is contended if another client requested the lock while it was held. Kills are the crashes of servers and clients, without those that are part of another fault. A recovery lasts from the end of the faults until every client has acquired a lock, and is measured only in schedules with default settings. Schedules whose clients were starved of CPU count only if they failed.
 
 ## Findings
 
@@ -65,7 +65,9 @@ A violation of exclusion, token order, the ledger, tickets or jobs blocks a rele
 ## The ledger
 
 The clients also move money between accounts, by a separate read and write under the lock, behind a [fence](guarantees.md#pauses-and-fencing-tokens). At the end, the total must be unchanged and every acknowledged transfer stored exactly once. This check has no excuses, even for clock jumps and forced releases, and a failure counts as a violation.
-It covered {transfers} transfers, and the fence rejected {stale_writes} stale writes, most of them in simulations. It skips the schedules with a fault that lets tokens repeat: the restore of an etcd snapshot, and a restart under `trust_durability` that hides an eviction.
+It covered {transfers} transfers, and skips the schedules with a fault that lets tokens repeat: the restore of an etcd snapshot, and a restart under `trust_durability` that hides an eviction.
+
+On each real deployment, one schedule freezes a holder between its read and its write until the lock has passed on. On Consul, Kubernetes and ZooKeeper, the holder waits while its lock is freed. The fence must reject that write.
 
 ## Faults that gave two holders
 
@@ -81,7 +83,7 @@ The checker excuses whatever the manual allows during a fault, which could hide 
 | Planted violation | Real servers | Simulated servers |
 |---|--:|--:|
 {rates}
-The others coincided with a fault that allows them. For example, a lock may expire after a stall of half its TTL, and a free lock may be refused while clients reconnect. The rates on real servers rest on few schedules, and vary by ten points or more.
+The others coincided with a fault that allows them. For example, a lock may expire after a stall of half its TTL, and a free lock may be refused while clients reconnect.
 
 ## A quorum under faults
 
@@ -92,8 +94,11 @@ This is one run of [`docker/chaos`](../docker/README.md#chaos-tests) on five con
     )
 }
 
-fn is_simulated(name: &str) -> bool {
-    name.starts_with("simulated")
+fn faults_met(total: &Total) -> String {
+    match total.declared.len() {
+        0 => "not recorded".to_owned(),
+        declared => format!("{}/{declared}", declared - total.summary.missing_faults().count()),
+    }
 }
 
 /// Returns a row for each deployment, and one for all the searches that add a released client.
@@ -109,12 +114,12 @@ fn deployments(totals: &BTreeMap<String, Total>) -> String {
             mixed.summary.add(&total.summary);
             mixed_count += 1;
         } else {
-            rows.push(deployment(name, total));
+            rows.push(deployment(name, total, &faults_met(total)));
         }
     }
     if mixed_count > 0 {
         let name = format!("{mixed_count} of these, with a client of {}", list(&mixed.released));
-        rows.push(deployment(&name, &mixed));
+        rows.push(deployment(&name, &mixed, "not required"));
     }
     rows.concat()
 }
@@ -123,18 +128,22 @@ fn list(items: &BTreeSet<String>) -> String {
     items.iter().cloned().collect::<Vec<_>>().join(", ")
 }
 
-fn deployment(name: &str, Total { commits, versions, summary, .. }: &Total) -> String {
+fn deployment(name: &str, total: &Total, faults: &str) -> String {
+    let Total { commits, versions, summary, .. } = total;
     let version = if commits.is_empty() {
         "not recorded".to_owned()
     } else {
         format!("{} (`{}`)", list(versions), list(commits))
     };
-    let counts = [summary.schedules, summary.contended_grants, summary.kills, summary.violations];
+    let minutes = grouped(summary.time / (60 * SECOND));
+    let rejected = summary.stale_writes.try_into().unwrap();
+    let counts = [summary.contended_grants, summary.kills, rejected, summary.violations];
+    let counts = counts.map(grouped).join(" | ");
     let recovery = match summary.longest_recovery.div_ceil(SECOND) {
         0 => "not measured".to_owned(),
         seconds => format!("{seconds} s"),
     };
-    format!("| {name} | {version} | {} | {recovery} |\n", counts.map(grouped).join(" | "))
+    format!("| {name} | {version} | {minutes} | {faults} | {counts} | {recovery} |\n")
 }
 
 fn causes(all: &Summary) -> String {

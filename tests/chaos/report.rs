@@ -43,16 +43,10 @@ impl<'a> Report<'a> {
         Ok(Self { settings, directory, results: Mutex::default(), failures: Mutex::default() })
     }
 
-    /// Checks the history of a schedule that could have drawn `faults`. Returns `None` if the
-    /// schedule is inconclusive.
-    pub(crate) fn check(
-        &self,
-        history: &History,
-        faults: &[&str],
-        source: Source<'_>,
-    ) -> Option<Summary> {
+    /// Checks the history of a schedule. Returns `None` if the schedule is inconclusive.
+    pub(crate) fn check(&self, history: &History, source: Source<'_>) -> Option<Summary> {
         let findings = chaos::check(history);
-        let mut summary = Summary::new(history, faults, &findings);
+        let mut summary = Summary::new(history, &findings);
         let mut details = describe(history, &findings);
         if let Some(reason) = emptiness(history, &summary) {
             summary.violations += 1;
@@ -125,6 +119,7 @@ impl<'a> Report<'a> {
             return Err("no schedule was conclusive".to_owned());
         }
         if self.settings.writes_results {
+            results.require_all_faults()?;
             results.publish(&failures)?;
         }
         Ok(if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })

@@ -13,7 +13,7 @@ use std::{
     process::Command,
 };
 
-use quorumlock::conformance::chaos::{Event, History, Summary};
+use quorumlock::conformance::chaos::{Coverage, Event, History, Summary};
 use serde::{Deserialize, Serialize};
 
 use crate::{page, planting::Rates};
@@ -32,6 +32,9 @@ pub(crate) struct Total {
     pub(crate) versions: BTreeSet<String>,
     /// The versions of the released clients that took part.
     pub(crate) released: BTreeSet<String>,
+    /// The faults that the histories declare.
+    #[serde(default)]
+    pub(crate) declared: BTreeSet<String>,
     pub(crate) summary: Summary,
     pub(crate) planted: Rates,
 }
@@ -52,10 +55,24 @@ impl Results {
         total.summary.add(summary);
         total.planted.add(planted);
         total.commits.extend(history.commit.clone());
+        total.declared.extend(history.declared_faults.clone());
 
         if summary.violations > 0 {
             self.failed.push(history.clone());
         }
+    }
+
+    /// Fails if a real deployment lacks a fault or the stale write, as after an interrupted search.
+    pub(crate) fn require_all_faults(&self) -> Result<(), String> {
+        for (name, total) in &self.totals {
+            if is_simulated(name) || name.ends_with(WITH_RELEASED) {
+                continue;
+            }
+            if let Some(missing) = Coverage::default().next_faults(&total.summary)? {
+                return Err(format!("{name} never met: {}", missing.join(", ")));
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn publish(self, failures: &[String]) -> Result<(), String> {
@@ -85,6 +102,10 @@ impl Results {
 
         write(PAGE, &page::render(&totals, &findings))
     }
+}
+
+pub(crate) fn is_simulated(name: &str) -> bool {
+    name.starts_with("simulated")
 }
 
 /// Returns the name of a schedule's files, without their extension.

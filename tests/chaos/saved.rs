@@ -39,6 +39,6 @@ fn files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
 
 fn check_file(path: &Path, report: &Report<'_>) -> Result<(), Box<dyn Error>> {
     let text = fs::read_to_string(path)?;
-    report.check(&History::from_json_lines(&text)?, &[], Source::File(path));
+    report.check(&History::from_json_lines(&text)?, Source::File(path));
     Ok(())
 }

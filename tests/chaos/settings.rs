@@ -4,12 +4,14 @@
 //! |---|---|
 //! | `DEPLOYMENT=a,b` | Runs only these deployments |
 //! | `CHAOS_SECONDS=n` | Starts dense schedules for this long on each deployment, and at least one. Without it, each runs one short and light schedule |
+//! | `CHAOS_LONG=a,b` | Raises that time to 30 minutes on these deployments |
+//! | `CHAOS_ALL_FAULTS=1` | Continues after violations. Then runs the scripted stale write, and aims schedules at the missing faults until all have occurred |
 //! | `SEED=n` | Sets the first seed of the first deployment; random by default |
-//! | `FAULT=a,b` | Draws only these faults, which every selected deployment must have |
+//! | `FAULT=a,b` | Draws only these faults, which every selected deployment must have. `FAULT='stale write'` runs that script |
 //! | `CHAOS_RELEASED=file` | Runs one client with the worker that `released/build` prints |
 //! | `CHAOS_OUT=dir` | Keeps the history and timeline of every schedule, not only of those that fail |
 //! | `HISTORY=path` | Runs no servers, and checks a [saved](crate::saved) history or a directory of them |
-//! | `CHAOS_RESULTS=1` | Continues after violations, and updates the [results](crate::results) in `docs` |
+//! | `CHAOS_RESULTS=1` | Continues after violations, and updates the [results](crate::results) in `docs` unless a deployment lacks a fault |
 
 use std::{
     env,
@@ -18,14 +20,21 @@ use std::{
     time::Duration,
 };
 
+use quorumlock::conformance::chaos::Plan;
+
 use crate::deployments::{self, Kind};
 
 const COMMAND: &str = "cargo test --all-features --test chaos";
+/// A search of this length must reach every fault and outcome, and may take twice as long to do so.
+pub(crate) const LONG_SEARCH: Duration = Duration::from_secs(30 * 60);
 
 pub(crate) struct Settings {
     pub(crate) deployments: Vec<Kind>,
     /// `None` selects the slice for CI.
     pub(crate) duration: Option<Duration>,
+    /// The deployments that get a [`LONG_SEARCH`].
+    long: Vec<String>,
+    pub(crate) needs_all_faults: bool,
     pub(crate) seed: u64,
     pub(crate) faults: Vec<String>,
     pub(crate) released: Option<PathBuf>,
@@ -43,25 +52,47 @@ impl Settings {
                 "CHAOS_RELEASED: {path} is not a file; run tests/chaos/released/build"
             ));
         }
+
+        let deployments = select(&list("DEPLOYMENT"))?;
+        let duration = number("CHAOS_SECONDS")?.map(Duration::from_secs);
+        let long = list("CHAOS_LONG");
+        for name in &long {
+            if duration.is_none() {
+                return Err("CHAOS_LONG requires CHAOS_SECONDS".to_owned());
+            }
+            if !deployments.iter().any(|kind| kind.name == name) {
+                return Err(format!("CHAOS_LONG: {name:?} is not a selected deployment"));
+            }
+        }
+
         Ok(Self {
-            deployments: select(&list("DEPLOYMENT"))?,
-            duration: number("CHAOS_SECONDS")?.map(Duration::from_secs),
+            deployments,
+            duration,
+            long,
+            needs_all_faults: flag("CHAOS_ALL_FAULTS")?,
             seed: number("SEED")?.unwrap_or_else(|| RandomState::new().hash_one(0) % 1_000_000_000),
             faults: list("FAULT"),
             released,
             out: path("CHAOS_OUT"),
             history: path("HISTORY"),
-            writes_results: number("CHAOS_RESULTS")?.is_some_and(|number| number != 0),
+            writes_results: flag("CHAOS_RESULTS")?,
         })
     }
 
-    /// Returns the command that runs only the schedule of this seed, with the same plan.
-    pub(crate) fn repeat(&self, deployment: &str, seed: u64) -> String {
+    /// Returns how long to start random schedules on a deployment.
+    pub(crate) fn duration_of(&self, deployment: &str) -> Duration {
+        let duration = self.duration.unwrap_or_default();
+        let is_long = self.long.iter().any(|name| name == deployment);
+        if is_long { duration.max(LONG_SEARCH) } else { duration }
+    }
+
+    /// Returns the command that runs only the schedule of this plan.
+    pub(crate) fn repeat(&self, deployment: &str, plan: &Plan) -> String {
         let variables = [
             Some(("DEPLOYMENT", deployment.to_owned())),
-            Some(("SEED", seed.to_string())),
+            Some(("SEED", plan.seed.to_string())),
             self.duration.map(|_| ("CHAOS_SECONDS", "0".to_owned())),
-            (!self.faults.is_empty()).then(|| ("FAULT", self.faults.join(","))),
+            (!plan.only_faults.is_empty()).then(|| ("FAULT", plan.only_faults.join(","))),
             self.released.as_ref().map(|path| ("CHAOS_RELEASED", path.display().to_string())),
         ];
         command(variables.into_iter().flatten())
@@ -100,6 +131,10 @@ fn text(name: &str) -> Option<String> {
 
 fn list(name: &str) -> Vec<String> {
     text(name).iter().flat_map(|text| text.split(',')).map(|item| item.trim().to_owned()).collect()
+}
+
+fn flag(name: &str) -> Result<bool, String> {
+    Ok(number(name)?.is_some_and(|number| number != 0))
 }
 
 fn number(name: &str) -> Result<Option<u64>, String> {

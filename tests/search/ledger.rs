@@ -6,7 +6,7 @@ use futures::future::LocalBoxFuture;
 use quorumlock::{
     FencingToken,
     conformance::chaos::{
-        self, Account, Audit, History, Id, Plan, Recipe, Rule, Stored,
+        self, Account, Audit, Event, History, Id, Plan, Recipe, Rule, STALE_WRITE, Stored,
         workload::{Accounts, Bank, Dice, MemoryBank, transfer},
     },
 };
@@ -88,7 +88,7 @@ async fn run_under_forced_releases(bank: Rc<dyn Bank>) -> History {
     let plan = plan.with_ledger(SECOND * 4);
     let mut redis = Redis::new(&plan);
     redis.processes.bank = bank;
-    chaos::run(&redis, &redis.processes, &plan).await.0
+    chaos::run(&redis, &redis.processes, &plan).await
 }
 
 fn violations(history: &History) -> Vec<Rule> {
@@ -103,12 +103,46 @@ async fn fence_protects_the_ledger_from_forced_releases() {
     assert!(audit.rejected > 0 && audit.acknowledged > 10, "{audit:?}");
     assert_eq!(violations(&history), []);
 
-    history.entries.retain(|entry| !matches!(entry.event, chaos::Event::Audited(_)));
+    history.entries.retain(|entry| !matches!(entry.event, Event::Audited(_)));
     assert_eq!(violations(&history), [Rule::Ledger], "a missing audit must not pass");
 }
 
 #[tokio::test(start_paused = true)]
 async fn lock_alone_does_not_protect_the_ledger_from_forced_releases() {
     let history = run_under_forced_releases(Rc::new(Unfenced::default())).await;
+    assert_eq!(violations(&history), [Rule::Ledger]);
+}
+
+async fn run_stale_write(bank: Rc<dyn Bank>) -> History {
+    let plan = Plan::draw(2, &[]).with_only_faults(&[STALE_WRITE.to_owned()]);
+    let mut redis = Redis::new(&plan);
+    redis.processes.bank = bank;
+    chaos::run(&redis, &redis.processes, &plan).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn scripted_stale_write_passes_only_if_the_fence_rejects_it() {
+    let history = run_stale_write(Rc::new(MemoryBank::default())).await;
+    assert_eq!(Audit::of(&history).unwrap().rejected, 1);
+    assert_eq!(violations(&history), []);
+
+    // The accounts are correct in both variants.
+    let mut unanswered = history.clone();
+    for entry in &mut unanswered.entries {
+        if let Event::Transferred { stored: stored @ Stored::Stale, .. } = &mut entry.event {
+            *stored = Stored::Unknown;
+        }
+    }
+    assert_eq!(violations(&unanswered), [Rule::Ledger]);
+
+    let mut never_delayed = history;
+    never_delayed.entries.retain(|entry| !matches!(entry.event, Event::WriteDelayed { .. }));
+    assert_eq!(violations(&never_delayed), [Rule::Ledger]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn scripted_stale_write_loses_a_transfer_without_a_fence() {
+    let history = run_stale_write(Rc::new(Unfenced::default())).await;
+    assert!(Audit::of(&history).unwrap().lost > 0);
     assert_eq!(violations(&history), [Rule::Ledger]);
 }

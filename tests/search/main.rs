@@ -28,6 +28,7 @@ mod store;
 mod planting;
 mod schedules;
 mod ledger;
+mod coverage;
 mod checker;
 
 use test_support as support;

@@ -52,27 +52,27 @@ fn run(seed: u64) -> Report {
     if dice.chance(30) {
         plan = plan.with_extra_recipe();
     }
-    plan.only_faults =
+    let only_faults: Vec<_> =
         env::var("FAULT").iter().flat_map(|list| list.split(',')).map(Into::into).collect();
+    let plan = plan.with_only_faults(&only_faults);
     let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let (history, faults) =
-        runtime.enable_time().start_paused(true).build().unwrap().block_on(async {
-            let _log = env::var("LOG").ok().map(|level| log::print(level.parse().unwrap()));
-            if is_redis {
-                let redis = Redis::new(&plan);
-                if env::var_os("TRACE").is_some() {
-                    redis.cluster.start_trace();
-                }
-                let result = chaos::run(&redis, &redis.processes, &plan).await;
-                print!("{}", redis.cluster.take_trace());
-                result
-            } else {
-                let store = Store::new(&plan);
-                chaos::run(&store, &store.processes, &plan).await
+    let history = runtime.enable_time().start_paused(true).build().unwrap().block_on(async {
+        let _log = env::var("LOG").ok().map(|level| log::print(level.parse().unwrap()));
+        if is_redis {
+            let redis = Redis::new(&plan);
+            if env::var_os("TRACE").is_some() {
+                redis.cluster.start_trace();
             }
-        });
+            let result = chaos::run(&redis, &redis.processes, &plan).await;
+            print!("{}", redis.cluster.take_trace());
+            result
+        } else {
+            let store = Store::new(&plan);
+            chaos::run(&store, &store.processes, &plan).await
+        }
+    });
     let findings = chaos::check(&history);
-    Report { summary: Summary::new(&history, &faults, &findings), history, findings }
+    Report { summary: Summary::new(&history, &findings), history, findings }
 }
 
 impl Report {
@@ -151,7 +151,8 @@ fn search(from: u64, runs: u64) {
         println!("{name}, from seed {from}: {total}");
         assert!(total.grants > total.schedules * 10, "the schedules made too little progress");
         let unreached = total.unreached();
-        assert!(runs < LONG || unreached.is_empty(), "never reached: {unreached:?}");
+        let is_exhaustive = runs >= LONG && env::var_os("FAULT").is_none();
+        assert!(!is_exhaustive || unreached.is_empty(), "never reached: {unreached:?}");
     }
 
     let tolerated = tolerated.into_inner().unwrap();
@@ -264,7 +265,7 @@ async fn dense_schedules_include_full_recoveries_between_crashes() {
             ..Plan::draw(seed, &[])
         };
         let redis = Redis::new(&plan);
-        let (history, _) = chaos::run(&redis, &redis.processes, &plan).await;
+        let history = chaos::run(&redis, &redis.processes, &plan).await;
 
         let profile = &history.profile;
         let excused = micros(profile.reconnection + profile.quarantine);

@@ -28,6 +28,7 @@ use super::{
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(40);
 /// Exceeds the longest quarantine of a new deployment.
 const START_TIMEOUT: Duration = Duration::from_secs(80);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 struct Running {
     slot: usize,
@@ -137,6 +138,10 @@ impl<'a> Clients<'a> {
         if dice.chance(50) && self.process(holder).is_some() { holder } else { self.any(dice) }
     }
 
+    pub(super) fn are_processes(&self) -> bool {
+        self.launcher.has_processes()
+    }
+
     pub(super) fn process(&self, client: ClientId) -> Option<Rc<dyn Process>> {
         self.running.borrow().get(&client).map(|running| Rc::clone(&running.process))
     }
@@ -201,17 +206,23 @@ impl<'a> Clients<'a> {
         limit: Duration,
         matches: impl Fn(&Event) -> bool,
     ) -> bool {
-        let mut seen = 0;
-        poll(limit, || {
-            let entries = self.entries.borrow();
-            let new = &entries[seen..];
-            seen = entries.len();
+        let entry = self.first_entry(|entry| {
+            let has_exited = matches!(entry.event, Event::Exited { .. } | Event::Ceased);
+            entry.client == client && (matches(&entry.event) || has_exited)
+        });
+        timeout(limit, entry).await.is_ok()
+    }
 
-            new.iter().filter(|entry| entry.client == client).any(|entry| {
-                matches(&entry.event) || matches!(entry.event, Event::Exited { .. } | Event::Ceased)
-            })
-        })
-        .await
+    /// Waits until the history has a matching entry, and returns the first one.
+    pub(super) async fn first_entry(&self, matches: impl Fn(&Entry) -> bool) -> Entry {
+        let mut seen = 0;
+        loop {
+            if let Some(entry) = self.entries.borrow()[seen..].iter().find(|entry| matches(entry)) {
+                return entry.clone();
+            }
+            seen = self.entries.borrow().len();
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     pub(super) async fn wait_for_first_locks(&self) {
@@ -273,7 +284,7 @@ impl<'a> Clients<'a> {
 async fn poll(limit: Duration, mut is_done: impl FnMut() -> bool) -> bool {
     let wait = async {
         while !is_done() {
-            sleep(Duration::from_millis(100)).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
     timeout(limit, wait).await.is_ok()

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     check::{Faults, holds},
-    fault::Effect,
+    fault::{DISRUPTION, Effect},
     history::{Call, Event, History, Micros, Outcome},
     plan::Recipe,
 };
@@ -41,12 +41,12 @@ pub(super) fn contended_grants(history: &History) -> u64 {
     count
 }
 
-/// Counts the clients that were killed, and the nodes of the faults that are named "crash".
+/// Counts the clients that were killed, the disruptions, and the nodes of the faults named "crash".
 pub(super) fn kills(history: &History) -> u64 {
     let mut count = 0;
     let mut crashed_until = 0;
     for span in Faults::new(history).spans {
-        if span.fault.has(Effect::Killed) {
+        if span.fault.has(Effect::Killed) || span.fault.name == DISRUPTION {
             count += 1;
         } else if span.fault.name.ends_with("crash") && span.from >= crashed_until {
             // A span within a crash is one of its consequences, such as an election.

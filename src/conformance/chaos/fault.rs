@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The name of the crash or failover that the tests of a store provide.
+pub const DISRUPTION: &str = "disruption";
+
 /// What a fault may do according to the guarantees.
 ///
 /// Each effect excuses some violations, so declare as few as the guarantees allow. A fault that must

@@ -66,13 +66,15 @@ pub struct History {
     pub profile: Profile,
     /// The commit that ran the schedule, once it is [recorded](Self::record_commit).
     pub commit: Option<String>,
+    /// All faults of the deployment and its clients, including those that the plan excludes.
+    pub declared_faults: Vec<String>,
     /// Sorted by time.
     pub entries: Vec<Entry>,
 }
 
 /// The first line of a history's file.
 #[derive(Serialize, Deserialize)]
-struct Header(Plan, Profile, #[serde(default)] Option<String>);
+struct Header(Plan, Profile, #[serde(default)] Option<String>, #[serde(default)] Vec<String>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
@@ -188,6 +190,10 @@ pub enum Event {
     JobRecorded {
         hold: Id,
     },
+    /// The holder has read the accounts, and waits for the command to write.
+    WriteDelayed {
+        hold: Id,
+    },
     /// The bank has replied to the write of this hold's transfer.
     Transferred {
         hold: Id,
@@ -234,6 +240,7 @@ impl Event {
         | Self::JobStarted { hold, .. }
         | Self::JobSucceeded { hold }
         | Self::JobRecorded { hold }
+        | Self::WriteDelayed { hold }
         | Self::Transferred { hold, .. }) = self
         else {
             return None;
@@ -353,7 +360,7 @@ impl Outcome {
 
 impl History {
     pub fn new(plan: Plan, profile: Profile, entries: Vec<Entry>) -> Self {
-        Self { plan, profile, commit: None, entries }
+        Self { plan, profile, commit: None, declared_faults: Vec::new(), entries }
     }
 
     /// Records the commit that the current directory had checked out at the first call, if any.
@@ -373,9 +380,14 @@ impl History {
         self.entries.last().map_or(0, |entry| entry.at)
     }
 
-    /// Returns the plan, the profile and the commit on the first line, and then one entry per line.
+    /// Returns a header line, and then one entry per line.
     pub fn to_json_lines(&self) -> String {
-        let header = Header(self.plan.clone(), self.profile.clone(), self.commit.clone());
+        let header = Header(
+            self.plan.clone(),
+            self.profile.clone(),
+            self.commit.clone(),
+            self.declared_faults.clone(),
+        );
         let header = serde_json::to_string(&header);
         let lines = [header].into_iter().chain(self.entries.iter().map(serde_json::to_string));
         lines.map(|line| line.expect("the types have no maps") + "\n").collect()
@@ -383,12 +395,14 @@ impl History {
 
     pub fn from_json_lines(text: &str) -> Result<Self, String> {
         let mut lines = text.lines();
-        let Header(plan, profile, commit) = serde_json::from_str(lines.next().unwrap_or_default())
-            .map_err(|error| format!("line 1 is not the header of a history: {error}"))?;
+        let Header(plan, profile, commit, declared_faults) =
+            serde_json::from_str(lines.next().unwrap_or_default())
+                .map_err(|error| format!("line 1 is not the header of a history: {error}"))?;
         let entries = lines.zip(2..).map(|(line, number)| {
             serde_json::from_str(line)
                 .map_err(|error| format!("line {number} is not an entry of a history: {error}"))
         });
-        Ok(Self { plan, profile, commit, entries: entries.collect::<Result<_, _>>()? })
+        let entries = entries.collect::<Result<_, _>>()?;
+        Ok(Self { plan, profile, commit, declared_faults, entries })
     }
 }

@@ -8,7 +8,8 @@
 //! 4. It ends the faults, waits until every recipe works again, and stops the clients.
 //! 5. [`check()`], a pure function of the history, returns the violations. One that an effect
 //!    explains has an [`Excuse`], which quotes the guarantees.
-//! 6. A [`Summary`] adds up the schedules, and [`timeline`] draws one.
+//! 6. A [`Summary`] adds up the schedules, and [`timeline`] draws one. [`Coverage`] selects the
+//!    faults of further schedules from that total.
 //!
 //! A runner provides the two parts that differ: a [`Deployment`], and a [`Launcher`] for its clients.
 //!
@@ -28,24 +29,29 @@ pub mod workload;
 mod launcher;
 mod clients;
 mod stage;
+mod deployment;
+mod stale_write;
 mod schedule;
 mod check;
 mod starvation;
 mod exposure;
 mod summary;
+mod coverage;
 mod plot;
 
 pub use self::{
     check::{Audit, Excuse, Finding, Rule, check},
-    fault::{Effect, Fault},
+    coverage::Coverage,
+    deployment::{Deployment, Layer},
+    fault::{DISRUPTION, Effect, Fault},
     history::{
         Account, Call, ClientId, Entry, Event, History, Id, Micros, Mode, Outcome, Profile, SECOND,
         Stored, micros,
     },
     launcher::{InProcess, Launcher, Process},
-    plan::{Plan, Recipe, Setting},
+    plan::{Plan, Recipe, STALE_WRITE, Setting},
     plot::timeline,
-    schedule::{Deployment, Layer, faults, run, run_script, run_until},
+    schedule::{faults, run, run_script, run_until},
     stage::{Injected, Stage},
     starvation::is_starved,
     summary::Summary,

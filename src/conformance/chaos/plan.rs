@@ -5,6 +5,9 @@ use std::time::Duration;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde::{Deserialize, Serialize};
 
+/// A scripted fault that no seed draws: a holder writes to the ledger after its lock has passed on.
+pub const STALE_WRITE: &str = "stale write";
+
 /// How the clients of a schedule differ from the defaults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Setting {
@@ -190,6 +193,22 @@ impl Plan {
         let index = StdRng::seed_from_u64(!self.seed).random_range(0..Recipe::EXTRA.len());
         self.recipes.push(Recipe::EXTRA[index]);
         self
+    }
+
+    /// Restricts the faults. [`STALE_WRITE`] alone also restricts the recipes to the ledger.
+    #[must_use]
+    pub fn with_only_faults(mut self, faults: &[String]) -> Self {
+        self.only_faults = faults.to_vec();
+        if self.is_stale_write() {
+            self.recipes = vec![Recipe::Probe, Recipe::Ledger];
+            self.transfer_pause = self.ttl / 100;
+        }
+        self
+    }
+
+    /// Whether the schedule runs the script of [`STALE_WRITE`] instead of random faults.
+    pub fn is_stale_write(&self) -> bool {
+        self.only_faults == [STALE_WRITE]
     }
 
     /// Returns the full name of the recipe's [contended lock](Recipe::lock).

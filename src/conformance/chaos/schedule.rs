@@ -2,7 +2,10 @@
 
 use std::{future::pending, time::Duration};
 
-use futures::future::{LocalBoxFuture, join, join_all};
+use futures::{
+    FutureExt,
+    future::{join, join_all},
+};
 use tokio::{
     task::LocalSet,
     time::{Instant, sleep, sleep_until},
@@ -11,44 +14,15 @@ use tokio::{
 use super::{
     check::recovery_limit,
     clients::Clients,
+    deployment::{Deployment, Layer},
     fault::Effect,
     history::{Event, History, Profile},
     launcher::Launcher,
     plan::Plan,
     stage::Stage,
+    stale_write,
     workload::{Command, Dice},
 };
-
-/// Faults of different layers can overlap, and those of one layer cannot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Layer {
-    Server,
-    Network,
-    /// Commands of an operator, and faults of the clients.
-    Client,
-}
-
-/// The servers of one schedule.
-pub trait Deployment {
-    fn profile(&self) -> Profile;
-
-    /// Returns the names of the faults that [`inject`](Self::inject) accepts.
-    fn faults(&self) -> Vec<(&'static str, Layer)>;
-
-    /// Causes a fault, records it on `stage`, and returns once it has ended. It may block the thread
-    /// only if the clients are separate processes.
-    fn inject<'a>(&'a self, name: &'a str, stage: &'a Stage<'a>) -> LocalBoxFuture<'a, ()>;
-
-    /// Returns how many requests the servers have received, if that is known.
-    fn requests(&self) -> Option<u64> {
-        None
-    }
-
-    /// Returns whether a client that was just paused holds a file lock, and so stalls all others.
-    fn is_blocked(&self) -> LocalBoxFuture<'_, bool> {
-        Box::pin(async { false })
-    }
-}
 
 const PAUSE: &str = "client pause";
 const KILL: &str = "client kill";
@@ -78,29 +52,32 @@ pub fn faults(deployment: &dyn Deployment, launcher: &dyn Launcher) -> Vec<(&'st
     faults
 }
 
-/// Runs a schedule, and returns its history and the names of all faults that it could have drawn.
-pub async fn run(
-    deployment: &dyn Deployment,
-    launcher: &dyn Launcher,
-    plan: &Plan,
-) -> (History, Vec<&'static str>) {
+/// Runs a schedule, and returns its history.
+pub async fn run(deployment: &dyn Deployment, launcher: &dyn Launcher, plan: &Plan) -> History {
     let mut faults = faults(deployment, launcher);
+    let declared_faults = faults.iter().map(|(name, _)| (*name).to_owned()).collect();
     let only = &plan.only_faults;
     faults.retain(|(name, _)| only.is_empty() || only.iter().any(|only| only == name));
 
     let profile = deployment.profile();
     let history = drive(launcher, plan, profile.clone(), async |clients| {
-        let nemesis = Nemesis { deployment, clients, plan, nodes: profile.nodes };
+        let inject = async {
+            if plan.is_stale_write() {
+                stale_write::run(deployment, clients, plan).await;
+            } else {
+                Nemesis { deployment, clients, plan, nodes: profile.nodes }.run(&faults).await;
+            }
+        };
         tokio::select! {
             biased;
-            () = nemesis.run(&faults) => {}
+            () = inject.boxed_local() => {}
             () = count_requests(deployment, clients) => {}
         }
         clients.heal(recovery_limit(&profile, plan)).await;
         clients.stop_calls().await;
         clients.clean_up().await;
     });
-    (history.await, faults.iter().map(|(name, _)| *name).collect())
+    History { declared_faults, ..history.await }
 }
 
 /// Runs a schedule whose faults `script` chooses. The duration of its stage is the plan's length.

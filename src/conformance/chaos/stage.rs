@@ -64,6 +64,12 @@ impl<'a> Stage<'a> {
         self.record(Some(self.victim), nodes, effects)
     }
 
+    /// Counts the fault as met. A fault that can fail records its effects under
+    /// [another name](Self::named), and calls this once it has succeeded.
+    pub fn confirm(&self) {
+        drop(self.begin(&[], &[]));
+    }
+
     fn record(
         &self,
         client: Option<ClientId>,

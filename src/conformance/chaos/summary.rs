@@ -79,10 +79,9 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Summarizes one schedule. `faults` names all faults that it could have injected, so that the
-    /// unused ones appear with a count of zero.
-    pub fn new(history: &History, faults: &[&str], findings: &[Finding]) -> Self {
-        let faults = faults.iter().map(|name| ((*name).to_owned(), 0)).collect();
+    /// Summarizes one schedule. The declared faults that it never met have a count of zero.
+    pub fn new(history: &History, findings: &[Finding]) -> Self {
+        let faults = history.declared_faults.iter().map(|name| (name.clone(), 0)).collect();
         let mut summary = Self { schedules: 1, time: history.end(), faults, ..Self::default() };
 
         for entry in &history.entries {
@@ -138,10 +137,19 @@ impl Summary {
         add_counts(&mut self.excuses, &other.excuses);
     }
 
+    /// Returns the declared faults that never occurred.
+    pub fn missing_faults(&self) -> impl Iterator<Item = &str> {
+        self.faults.iter().filter(|(_, count)| **count == 0).map(|(name, _)| name.as_str())
+    }
+
+    /// Returns the expected outcomes that never occurred.
+    pub fn missing_outcomes(&self) -> impl Iterator<Item = &str> {
+        EXPECTED.into_iter().filter(|key| !self.outcomes.contains_key(*key))
+    }
+
     /// Returns the faults and outcomes that never occurred. A long search must have none.
     pub fn unreached(&self) -> Vec<&str> {
-        let faults = self.faults.iter().filter(|(_, count)| **count == 0).map(|(name, _)| &**name);
-        faults.chain(EXPECTED.into_iter().filter(|key| !self.outcomes.contains_key(*key))).collect()
+        self.missing_faults().chain(self.missing_outcomes()).collect()
     }
 }
 

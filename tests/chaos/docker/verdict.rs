@@ -13,7 +13,7 @@ pub(crate) fn print(
     redlock: &Audit,
     timeline: &Path,
 ) -> ExitCode {
-    let summary = Summary::new(history, &[], findings);
+    let summary = Summary::new(history, findings);
     let lost = findings.iter().filter(|finding| finding.rule == Rule::HolderSurvives).count();
     let violations: Vec<_> = findings.iter().filter(|finding| finding.excuse.is_none()).collect();
 

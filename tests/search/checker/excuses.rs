@@ -193,7 +193,7 @@ fn summary_counts_rivals_kills_and_the_recovery() {
         .probe(8_000, 2, true)
         .probe(9_000, 1, true);
 
-    let summary = Summary::new(&history.0, &[], &[]);
+    let summary = Summary::new(&history.0, &[]);
     assert_eq!((summary.contended_grants, summary.kills), (1, 1));
     assert_eq!(summary.longest_recovery, 2_000_000);
 }

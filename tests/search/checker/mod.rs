@@ -323,8 +323,10 @@ fn old_or_small_fault_excuses_nothing() {
 
 #[test]
 fn summary_names_what_never_occurred() {
-    let history = script(1).fault((1, 2), &[0], &[]).0;
-    let summary = Summary::new(&history, &["fault", "other"], &[]);
+    let mut history = script(1).fault((1, 2), &[0], &[]).0;
+    history.declared_faults = vec!["fault".to_owned(), "other".to_owned()];
+    let saved = History::from_json_lines(&history.to_json_lines()).unwrap();
+    let summary = Summary::new(&saved, &[]);
     let unreached = summary.unreached();
     assert!(unreached.contains(&"other") && unreached.contains(&"Resume gone"));
     assert!(!unreached.contains(&"fault") && !unreached.contains(&"Probe ok"));

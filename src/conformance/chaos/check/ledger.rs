@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, fmt};
 use super::{
     super::{
         fault::Effect,
-        history::{Account, Event, History, Id, Stored},
+        history::{Account, Entry, Event, History, Id, Stored},
         plan::Recipe,
     },
     Facts, Finding, Rule,
@@ -111,6 +111,34 @@ pub(in super::super) fn is_audited(history: &History) -> bool {
     history.plan.recipes.contains(&Recipe::Ledger) && !may_repeat_tokens
 }
 
+/// Returns the step at which the scripted stale write failed, if the plan has one.
+fn stale_write_failure(history: &History) -> Option<&'static str> {
+    if !history.plan.is_stale_write() {
+        return None;
+    }
+    let is_delay = |entry: &Entry| matches!(entry.event, Event::WriteDelayed { .. });
+    let Some(start) = history.entries.iter().position(is_delay) else {
+        return Some("no holder delayed its write, so the fence is untested");
+    };
+    let delayed = history.entries[start].event.hold();
+
+    let mut has_passed_on = false;
+    for entry in &history.entries[start..] {
+        let Event::Transferred { hold, stored } = entry.event else { continue };
+        if Some(hold) != delayed {
+            has_passed_on = true;
+            continue;
+        }
+        match stored {
+            Stored::Stale => return None,
+            Stored::Yes if has_passed_on => return Some("the fence accepted the stale write"),
+            Stored::Yes => return Some("the lock never passed on, so the fence is untested"),
+            Stored::Unknown => break,
+        }
+    }
+    Some("the stale write got no reply, so the fence is untested")
+}
+
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
     let history = facts.history;
     if !is_audited(history) {
@@ -118,8 +146,11 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
     }
 
     let text = match Audit::of(history) {
-        Some(audit) if audit.is_correct() => return Vec::new(),
-        Some(audit) => audit.to_string(),
+        Some(audit) if !audit.is_correct() => audit.to_string(),
+        Some(_) => match stale_write_failure(history) {
+            Some(failure) => failure.to_owned(),
+            None => return Vec::new(),
+        },
         None => "the accounts could not be read".to_owned(),
     };
     let finding = Finding::new(Rule::Ledger, Period::until(history.end()), text);

@@ -25,6 +25,8 @@ pub(super) struct Client {
     pub(super) role: Role,
     pub(super) dice: Dice,
     pub(super) spawner: UnboundedSender<Work>,
+    /// Whether a transfer must wait between its read and its write.
+    pub(super) delays_write: Cell<bool>,
     host: Host,
     sequence: Cell<u32>,
     recovery: CancellationToken,
@@ -43,6 +45,7 @@ impl Client {
             role,
             dice,
             spawner,
+            delays_write: Cell::new(false),
             host,
             sequence: Cell::new(0),
             recovery: CancellationToken::new(),

@@ -63,8 +63,16 @@ async fn transfer_under_lock(client: &Client, bank: &dyn Bank) {
 
     let mut hold = Hold::fenced(client, &guard, since);
     let id = hold.id;
-    if let Some(stored) = transfer(bank, guard.token(), id, &client.dice, hold.keep(duration)).await
-    {
+    let work = async {
+        hold.keep(duration).await;
+        if client.delays_write.get() {
+            client.append(Event::WriteDelayed { hold: id });
+        }
+        while client.delays_write.get() {
+            sleep(plan.ttl / 100).await;
+        }
+    };
+    if let Some(stored) = transfer(bank, guard.token(), id, &client.dice, work).await {
         client.append(Event::Transferred { hold: id, stored });
     }
 }

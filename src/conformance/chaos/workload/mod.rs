@@ -62,6 +62,11 @@ pub enum Command {
     },
     /// Frees a contended lock by force.
     Free,
+    /// Frees the ledger's lock by force, if this client holds it.
+    FreeLedger(ClientId),
+    /// Makes the next transfer wait between its read and its write, until [`Write`](Self::Write).
+    DelayWrite,
+    Write,
     /// Stops cancelling calls, holding locks for long and pausing jobs.
     Recover,
     /// Ends all calls, and reports when the client is idle.
@@ -96,7 +101,14 @@ pub async fn run(
         match command {
             Some(Command::Stop) => wait_until_idle(&client).await,
             Some(Command::CleanUp) => operator::clean_up(&client).await,
-            Some(Command::Resume { .. } | Command::Free | Command::Recover) => {}
+            Some(
+                Command::Resume { .. }
+                | Command::Free
+                | Command::FreeLedger(_)
+                | Command::DelayWrite
+                | Command::Write
+                | Command::Recover,
+            ) => {}
             Some(Command::Exit) | None => break,
         }
         command = commands.recv().await;
@@ -106,8 +118,12 @@ pub async fn run(
     client.append(Event::Exited { error: None });
 }
 
+fn identity(client: ClientId) -> String {
+    format!("client-{client}")
+}
+
 fn configure(builder: LockerBuilder, role: &Role) -> LockerBuilder {
-    let builder = builder.identity(format!("client-{}", role.id)).ttl(role.plan.ttl);
+    let builder = builder.identity(identity(role.id)).ttl(role.plan.ttl);
     match role.plan.setting {
         Setting::WithoutRenewal => builder.without_renewal(),
         Setting::TrustDurability => builder.trust_durability(),
@@ -142,6 +158,11 @@ async fn work(
                     tasks.push(tickets::resume(client, id, ticket).boxed_local());
                 }
                 Some(Command::Free) => tasks.push(operator::free(client).boxed_local()),
+                Some(Command::FreeLedger(holder)) => {
+                    tasks.push(operator::free_ledger(client, identity(holder)).boxed_local());
+                }
+                Some(Command::DelayWrite) => client.delays_write.set(true),
+                Some(Command::Write) => client.delays_write.set(false),
                 Some(Command::Recover) => client.start_recovery(),
                 closing_command => break closing_command,
             },

@@ -64,19 +64,43 @@ async fn command(
 }
 
 pub(super) async fn free(client: &Client) {
-    let Some((name, holder)) = find_holder(client).await else { return };
+    if let Some((name, holder)) = find_holder(client).await {
+        force_release(client, &name, &holder).await;
+    }
+}
+
+/// Frees the ledger's lock if its holder has this identity. Retries after errors.
+pub(super) async fn free_ledger(client: &Client, identity: String) {
+    let name = client.plan().lock(Recipe::Ledger);
+    loop {
+        match client.locker.holder(&name).await {
+            Ok(Some(holder)) if holder.identity() == identity => {
+                if force_release(client, &name, &holder).await {
+                    return;
+                }
+            }
+            Ok(_) => return,
+            Err(_) => {}
+        }
+        sleep(client.plan().transfer_pause).await;
+    }
+}
+
+/// Returns whether the store replied.
+async fn force_release(client: &Client, name: &str, holder: &Holder) -> bool {
     let id = client.next_id();
     let fault = Fault {
         name: "free".to_owned(),
         effects: vec![Effect::ForcedRelease],
         nodes: Vec::new(),
         client: None,
-        lock: Some(name.clone()),
+        lock: Some(name.to_owned()),
     };
 
     client.append(Event::FaultBegan { id, fault });
-    client.locker.force_release(&name, &holder).await.ok();
+    let result = client.locker.force_release(name, holder).await;
     client.append(Event::FaultEnded { id });
+    result.is_ok()
 }
 
 /// Tries several times, because most names are free at any one moment.

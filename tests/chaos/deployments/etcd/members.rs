@@ -81,17 +81,19 @@ impl Members {
         retry("the end of the proposals", is_idle).await;
     }
 
-    /// Does nothing if `from` is no longer the leader.
-    pub(super) async fn move_leader(&self, from: usize, to: usize) {
+    /// Returns whether the transfer succeeded, which requires that `from` is still the leader.
+    pub(super) async fn move_leader(&self, from: usize, to: usize) -> bool {
         let target = id(&self.status(to).await);
-        self.call(from, async |client| client.move_leader(target).await).await;
+        self.call(from, async |client| client.move_leader(target).await).await.is_some()
     }
 
-    /// Discards all revisions but the current one.
-    pub(super) async fn compact(&self, member: usize) {
+    /// Discards all revisions but the current one, and returns whether that succeeded.
+    pub(super) async fn compact(&self, member: usize) -> bool {
         let revision = self.status(member).await.header().unwrap().revision();
         let options = CompactionOptions::new().with_physical();
-        self.call(member, async |client| client.compact(revision, Some(options)).await).await;
+        self.call(member, async |client| client.compact(revision, Some(options)).await)
+            .await
+            .is_some()
     }
 
     pub(super) async fn defragment(&self, member: usize) {

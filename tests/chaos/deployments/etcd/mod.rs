@@ -186,8 +186,10 @@ impl Etcd {
             "follower pause" => self.pause(stage, &[follower]).await,
             "majority pause" => self.pause(stage, &majority).await,
             "leader transfer" => {
-                let _fault = stage.begin(CLUSTER, &[Stall]);
-                self.members.move_leader(leader, follower).await;
+                let _fault = stage.named("transfer attempt").begin(CLUSTER, &[Stall]);
+                if self.members.move_leader(leader, follower).await {
+                    stage.confirm();
+                }
                 self.members.wait_until_serving(&ALL).await;
             }
             "rolling restart" => {
@@ -201,8 +203,10 @@ impl Etcd {
             }
             "compaction" => {
                 let compact = async |nodes: &[usize]| {
-                    let _fault = stage.begin(nodes, &[Stall]);
-                    self.members.compact(leader).await;
+                    let _fault = stage.named("compaction attempt").begin(nodes, &[Stall]);
+                    if self.members.compact(leader).await {
+                        stage.confirm();
+                    }
                     self.members.defragment(any).await;
                 };
                 self.impair(&[any], compact).await;

@@ -44,7 +44,7 @@ impl Topology for Cluster {
             }
             "slot migration" => {
                 // Locks cannot be acquired or released, but they are renewed until their keys move.
-                let _migrating = stage.begin(&[0], &[Latency]);
+                let _migrating = stage.named("migration attempt").begin(&[0], &[Latency]);
                 let migration = cluster.begin_migration();
                 stage.wait().await;
                 if stage.dice.chance(30) {

@@ -97,9 +97,12 @@ impl Database {
 
     /// Runs `fleet admit`, sometimes twice at once. Other faults can make it fail.
     pub(super) async fn admit_at_random(&self, stage: &Stage<'_>) {
-        let _fault = stage.begin(NODE, &[]);
+        let _fault = stage.named("admit attempt").begin(NODE, &[]);
         let port = self.pair.primary().port();
-        join_all((0..stage.dice.pick(&[1, 2])).map(|_| self.admit(port))).await;
+        let results = join_all((0..stage.dice.pick(&[1, 2])).map(|_| self.admit(port))).await;
+        if results.contains(&true) {
+            stage.confirm();
+        }
     }
 
     /// An unused schema has no record of TTLs, so its quarantine is longer than the profile's.

@@ -19,8 +19,11 @@ impl Masters {
             // The manual requires the longest TTL that is in use.
             let builder = Locker::builder().urls(&self.urls_of(acl::USER)).ttl(self.ttl);
             let Ok(admission) = builder.prepare_admit().await else { return };
-            let _fault = stage.begin(&stage.all_nodes(), &[Effect::Quarantine]);
-            admission.apply().await.ok();
+            let _fault =
+                stage.named("admit attempt").begin(&stage.all_nodes(), &[Effect::Quarantine]);
+            if admission.apply().await.is_ok() {
+                stage.confirm();
+            }
         };
         let second = stage.dice.chance(50).then(|| stage.dice.any_scale_up_to(self.ttl));
         join_all([Duration::ZERO].into_iter().chain(second).map(admit)).await;

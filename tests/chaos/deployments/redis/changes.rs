@@ -43,6 +43,9 @@ impl Masters {
     pub(super) async fn change_policy(&self, stage: &Stage<'_>, nodes: &[usize]) {
         let is_evicting = stage.dice.chance(50);
         let policy = if is_evicting { stage.dice.pick(&cache::POLICIES) } else { "noeviction" };
+        if policy == self.memory.1 {
+            return;
+        }
         let _fault = stage.begin(nodes, if is_evicting { &[] } else { &[FULL] });
         self.each(nodes, |node| node.configure("maxmemory-policy", policy));
         stage.wait().await;
@@ -125,7 +128,8 @@ impl Masters {
         let mut quirks = self.quirks.clone();
         quirks.extend(fields.into_iter().map(Quirk::MissingInfoField));
         provider.set_quirks(&quirks);
-        stage.wait().await;
+        // Only an inspection reads the fields.
+        sleep(stage.duration.max(DETECTION)).await;
         provider.set_quirks(&self.quirks);
         // The count's return starts another quarantine, at the next inspection.
         sleep(if is_in_doubt { DETECTION } else { Duration::ZERO }).await;

@@ -173,12 +173,8 @@ mod tests {
     #[test]
     fn probes_alone_are_inconclusive() {
         let plan = Plan::with_all_recipes(0);
-        let history = &History {
-            profile: Profile::new("test", 1, plan.ttl),
-            plan,
-            commit: None,
-            entries: vec![],
-        };
+        let profile = Profile::new("test", 1, plan.ttl);
+        let history = &History::new(plan, profile, vec![]);
         let mut verdict = Verdict { violations: vec![], doubts: vec![] };
         Findings { history, all: vec![] }.add_to(&mut verdict);
         assert_eq!(verdict.result().1, "inconclusive");

@@ -215,6 +215,8 @@ stage_chaos_all_faults() {
     # The official image lacks the clock shim, so its deployment would not declare the clock fault.
     export QUORUMLOCK_IMAGE=quorumlock/redis:8.0
     docker image inspect "$QUORUMLOCK_IMAGE" &>/dev/null || step docker/build-images redis:8.0
+    [[ $(docker image inspect --format '{{index .Config.Labels "quorumlock.clock_shim"}}' "$QUORUMLOCK_IMAGE") == /* ]] ||
+        fail "$QUORUMLOCK_IMAGE lacks the clock shim; install a C compiler, and run docker/build-images redis:8.0"
     create_results chaos
     step env CHAOS_OUT="$results" CHAOS_ALL_FAULTS=1 CHAOS_SECONDS=120 CHAOS_LONG=redis-3,redis-docker \
         cargo test --all-features --release --test chaos

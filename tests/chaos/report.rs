@@ -119,7 +119,6 @@ impl<'a> Report<'a> {
             return Err("no schedule was conclusive".to_owned());
         }
         if self.settings.writes_results {
-            results.require_all_faults()?;
             results.publish(&failures)?;
         }
         Ok(if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })

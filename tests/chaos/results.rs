@@ -62,19 +62,6 @@ impl Results {
         }
     }
 
-    /// Fails if a real deployment lacks a fault or the stale write, as after an interrupted search.
-    pub(crate) fn require_all_faults(&self) -> Result<(), String> {
-        for (name, total) in &self.totals {
-            if is_simulated(name) || name.ends_with(WITH_RELEASED) {
-                continue;
-            }
-            if let Some(missing) = Coverage::default().next_faults(&total.summary)? {
-                return Err(format!("{name} never met: {}", missing.join(", ")));
-            }
-        }
-        Ok(())
-    }
-
     pub(crate) fn publish(self, failures: &[String]) -> Result<(), String> {
         let mut totals = published()?;
         for (name, mut total) in self.totals {
@@ -85,6 +72,8 @@ impl Results {
             }
             totals.insert(name, total);
         }
+        require_all_faults(&totals)?;
+
         let lines = totals.iter().map(|row| serde_json::to_string(&row).unwrap() + "\n");
         write(DATA, &lines.collect::<String>())?;
 
@@ -102,6 +91,20 @@ impl Results {
 
         write(PAGE, &page::render(&totals, &findings))
     }
+}
+
+/// Fails if a real deployment lacks a fault or the stale write, as after an interrupted search.
+fn require_all_faults(totals: &BTreeMap<String, Total>) -> Result<(), String> {
+    for (name, total) in totals {
+        if is_simulated(name) || name.ends_with(WITH_RELEASED) {
+            continue;
+        }
+        if let Some(missing) = Coverage::default().next_faults(&total.summary)? {
+            let missing = missing.join(", ");
+            return Err(format!("{name} never met: {missing}; search it with CHAOS_ALL_FAULTS=1"));
+        }
+    }
+    Ok(())
 }
 
 pub(crate) fn is_simulated(name: &str) -> bool {

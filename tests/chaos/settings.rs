@@ -11,7 +11,7 @@
 //! | `CHAOS_RELEASED=file` | Runs one client with the worker that `released/build` prints |
 //! | `CHAOS_OUT=dir` | Keeps the history and timeline of every schedule, not only of those that fail |
 //! | `HISTORY=path` | Runs no servers, and checks a [saved](crate::saved) history or a directory of them |
-//! | `CHAOS_RESULTS=1` | Continues after violations, and updates the [results](crate::results) in `docs` unless a deployment lacks a fault |
+//! | `CHAOS_RESULTS=1` | Continues after violations, and updates the [results](crate::results) in `docs`. Implies `CHAOS_ALL_FAULTS`, except with a released client |
 
 use std::{
     env,
@@ -65,17 +65,21 @@ impl Settings {
             }
         }
 
+        // Only the rows with a released client can be published with missing faults.
+        let writes_results = flag("CHAOS_RESULTS")?;
+        let needs_all_faults = flag("CHAOS_ALL_FAULTS")? || (writes_results && released.is_none());
+
         Ok(Self {
             deployments,
             duration,
             long,
-            needs_all_faults: flag("CHAOS_ALL_FAULTS")?,
+            needs_all_faults,
             seed: number("SEED")?.unwrap_or_else(|| RandomState::new().hash_one(0) % 1_000_000_000),
             faults: list("FAULT"),
             released,
             out: path("CHAOS_OUT"),
             history: path("HISTORY"),
-            writes_results: flag("CHAOS_RESULTS")?,
+            writes_results,
         })
     }
 

@@ -126,7 +126,19 @@ async fn scripted_stale_write_passes_only_if_the_fence_rejects_it() {
     assert_eq!(Audit::of(&history).unwrap().rejected, 1);
     assert_eq!(violations(&history), []);
 
-    // The accounts are correct in both variants.
+    // The accounts are correct in all variants.
+    let mut accepted = history.clone();
+    let last_stored = history.entries.iter().rev().find_map(|entry| match entry.event {
+        Event::Transferred { hold, stored: Stored::Yes } => Some(hold),
+        _ => None,
+    });
+    for entry in &mut accepted.entries {
+        if let Event::WriteDelayed { hold } = &mut entry.event {
+            *hold = last_stored.unwrap();
+        }
+    }
+    assert_eq!(violations(&accepted), [Rule::Ledger]);
+
     let mut unanswered = history.clone();
     for entry in &mut unanswered.entries {
         if let Event::Transferred { stored: stored @ Stored::Stale, .. } = &mut entry.event {

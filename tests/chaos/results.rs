@@ -33,7 +33,6 @@ pub(crate) struct Total {
     /// The versions of the released clients that took part.
     pub(crate) released: BTreeSet<String>,
     /// The faults that the histories declare.
-    #[serde(default)]
     pub(crate) declared: BTreeSet<String>,
     pub(crate) summary: Summary,
     pub(crate) planted: Rates,

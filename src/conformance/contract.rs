@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     context::{HOUR, LIMIT, POLL, SECOND, TTL, give_up_after},
     runner::{Case, cases},
+    stopwatch::Stopwatch,
 };
 use crate::{
     FencingToken,
@@ -229,7 +230,7 @@ async fn rule_4_age_is_a_lower_bound<S: Store>(cx: &Subject<S>) {
     let mut version = None;
     // The pauses cover different phases of a clock with whole seconds.
     for entry in [lock("a", LIMIT), lock("a", LIMIT), lock("b", LIMIT), record(""), record("")] {
-        let called = Instant::now();
+        let called = Stopwatch::start();
         version = Some(write(&writer, &key, version, &entry).await);
         for _ in 0..3 {
             let listed = reader.list(&key).await.unwrap().into_iter().map(|(_, stored)| stored);
@@ -257,7 +258,7 @@ async fn rule_6_entries_survive_for_their_ttl<S: Store>(cx: &Subject<S>) {
     let ttl = TTL.saturating_sub(POLL);
     let detached = lock("detached lock a", 30 * 24 * HOUR);
     let entries = [lock("a", ttl), Entry::new(None, ttl, ""), detached, record("")];
-    let called = Instant::now();
+    let called = Stopwatch::start();
     for (index, entry) in entries.iter().enumerate() {
         write(&store, &format!("{prefix}{index}"), None, entry).await;
     }
@@ -342,7 +343,7 @@ async fn rule_6_lost_locks_stay_blocked<S: Store>(cx: &Subject<S>) {
     let probe = Probe { prefix: cx.prefix.clone(), longest_ttl: ttl, ..Probe::default() };
     store.probe(&probe).await.unwrap();
 
-    let requested_at = Instant::now();
+    let requested_at = Stopwatch::start();
     let version = write(&store, &key, None, &lock("a", ttl)).await;
 
     // This record outlives the case, so its absence will show that the disruption lost data.

@@ -41,6 +41,7 @@ mod context;
 mod runner;
 mod cases;
 mod contract;
+mod stopwatch;
 mod threads;
 mod races;
 #[doc(hidden)]

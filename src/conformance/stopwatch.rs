@@ -1,26 +1,33 @@
 //! An upper bound on the time that a store on this machine can have measured.
 
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
-use tokio::time::Instant;
-
-/// Measures time by tokio's clock and by the wall clock.
+/// Measures time by tokio's clock, and adds any forward step of the wall clock.
 ///
 /// Most stores date their entries by the wall clock. If time synchronization steps it forward, a
 /// correct store measures more than tokio does.
+///
+/// The wall clock is read first and last, so a delay between readings never hides a step.
 pub(super) struct Stopwatch {
-    monotonic: Instant,
     wall: SystemTime,
+    tokio: tokio::time::Instant,
+    /// Unlike tokio's clock, this one cannot be paused, so only a step sets it apart from `wall`.
+    monotonic: Instant,
 }
 
 impl Stopwatch {
     pub(super) fn start() -> Self {
-        Self { monotonic: Instant::now(), wall: SystemTime::now() }
+        Self {
+            wall: SystemTime::now(),
+            tokio: tokio::time::Instant::now(),
+            monotonic: Instant::now(),
+        }
     }
 
-    /// Returns the longer of the two measurements.
     pub(super) fn elapsed(&self) -> Duration {
-        self.monotonic.elapsed().max(self.wall.elapsed().unwrap_or_default())
+        let monotonic = self.monotonic.elapsed();
+        let step = self.wall.elapsed().unwrap_or_default().saturating_sub(monotonic);
+        self.tokio.elapsed() + step
     }
 }
 
@@ -37,5 +44,14 @@ mod tests {
 
         assert!(stepped_forward.elapsed() > HOUR / 2);
         assert_eq!(stepped_back.elapsed(), SECOND);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn real_time_does_not_count_while_tokio_is_paused() {
+        let mut stopwatch = Stopwatch::start();
+        stopwatch.wall -= HOUR;
+        stopwatch.monotonic -= HOUR;
+
+        assert!(stopwatch.elapsed() < HOUR / 2);
     }
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::{
     FencedGuard, FencingToken, LockGuard, LockOptions, Once, OnceError, RunError, Schedule,
@@ -18,6 +18,7 @@ use crate::{
             connect, eventually,
         },
         runner::{Case, cases},
+        stopwatch::Stopwatch,
     },
 };
 
@@ -84,7 +85,7 @@ async fn once_records_nothing_after_a_loss(cx: &Context) {
 
 async fn once_runs_again_after_its_record_expires(cx: &Context) {
     let (a, b) = cx.pair().await;
-    let started = Instant::now();
+    let started = Stopwatch::start();
     assert_eq!(a.once("job", TTL, job).await, Ok(Once::Ran(7)));
     eventually("a second run", async || b.once("job", TTL, job).await.unwrap() == Once::Ran(7))
         .await;
@@ -96,7 +97,7 @@ async fn once_per_runs_again_in_the_next_period(cx: &Context) {
     assert_eq!(a.once_per("hourly", HOUR, job).await, Ok(Once::Ran(7)));
     assert_eq!(b.once_per("hourly", HOUR, job).await, Ok(Once::AlreadyRan));
     let period = 5 * SECOND;
-    let started = Instant::now();
+    let started = Stopwatch::start();
     assert_eq!(a.once_per("job", period, job).await, Ok(Once::Ran(7)));
     eventually("a second run", async || {
         b.once_per("job", period, job).await.unwrap() == Once::Ran(7)

@@ -67,11 +67,11 @@ A violation of exclusion, token order, the ledger, tickets or jobs blocks a rele
 The clients also move money between accounts, by a separate read and write under the lock, behind a [fence](guarantees.md#pauses-and-fencing-tokens). At the end, the total must be unchanged and every acknowledged transfer stored exactly once. This check has no excuses, even for clock jumps and forced releases, and a failure counts as a violation.
 It covered {transfers} transfers, and skips the schedules with a fault that lets tokens repeat: the restore of an etcd snapshot, and a restart under `trust_durability` that hides an eviction.
 
-On each real deployment, one schedule freezes a holder between its read and its write until the lock has passed on. On Consul, Kubernetes and ZooKeeper, the holder waits while its lock is freed. The fence must reject that write.
+On each real deployment, one schedule freezes a holder between its read and its write until the lock has passed on. On Consul, Kubernetes and ZooKeeper, the holder instead waits while its lock is freed. The fence must reject that write.
 
 ## Faults that gave two holders
 
-The search also injects faults that break the [assumptions](guarantees.md#mutual-exclusion) of mutual exclusion. These second holders do not count as violations:
+The search also injects faults that break the [assumptions](guarantees.md#mutual-exclusion) of mutual exclusion. It excuses their effects on token order and jobs, which `chaos-results.jsonl` counts, and these second holders:
 
 | Fault | Second holders |
 |---|--:|
@@ -95,10 +95,8 @@ This is one run of [`docker/chaos`](../docker/README.md#chaos-tests) on five con
 }
 
 fn faults_met(total: &Total) -> String {
-    match total.declared.len() {
-        0 => "not recorded".to_owned(),
-        declared => format!("{}/{declared}", declared - total.summary.missing_faults().count()),
-    }
+    let declared = total.declared.len();
+    format!("{}/{declared}", declared - total.summary.missing_faults().count())
 }
 
 /// Returns a row for each deployment, and one for all the searches that add a released client.

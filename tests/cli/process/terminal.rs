@@ -2,6 +2,8 @@
 
 use std::{io::Write, process::Stdio};
 
+use rustix::process::getpgid;
+
 use crate::*;
 
 struct Terminal {
@@ -39,6 +41,10 @@ impl Drop for Terminal {
         self.script.stdin.take().unwrap().write_all(b"exit\n").ok();
         self.script.wait().ok();
     }
+}
+
+fn group(process: u32) -> Pid {
+    getpgid(Pid::from_raw(process.try_into().unwrap())).unwrap()
 }
 
 #[test]
@@ -84,9 +90,14 @@ fn pager_reads_the_terminal_while_the_command_runs() {
 fn suspended_command_resumes_or_ends_before_its_lock() {
     let fleet = Fleet::start(1);
     let mut terminal = Terminal::open(&fleet);
-    let job = "sh -c 'echo $$ >pids; echo in $0; read a; exit $a'";
+    let job = "sh -c 'echo $$ >pids; echo $PPID >>pids; echo in $0; read a; exit $a'";
     terminal.press(&format!("\"$Q\" run x {job}\n"), "in sh");
+    let [command, watcher] = read_pids(terminal.folder.path()).try_into().unwrap();
+    // The watcher undoes a Ctrl-Z that it receives.
+    eventually("the watcher to leave the group", LIMIT, || group(watcher) != group(command));
     terminal.press("\x1a", "status=148>");
+    // The shell prompts once `quorumlock` has stopped, when the command could still read the next key.
+    eventually("the command to stop", LIMIT, || process_state(command) == Some('T'));
     terminal.press("fg\n7\n", "status=7>");
 
     terminal.press(&format!("\"$Q\" run --ttl 4s x {job}\n"), "in sh");

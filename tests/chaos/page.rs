@@ -71,7 +71,7 @@ On each real deployment, one schedule freezes a holder between its read and its 
 
 ## Faults that gave two holders
 
-The search also injects faults that break the [assumptions](guarantees.md#mutual-exclusion) of mutual exclusion. It excuses their effects on token order and jobs, which `chaos-results.jsonl` counts, and these second holders:
+The search also injects faults that break the [assumptions](guarantees.md#mutual-exclusion) of mutual exclusion. Their effects on token order, tickets and jobs do not count as violations, nor do these second holders:
 
 | Fault | Second holders |
 |---|--:|

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 /// Most stores date their entries by the wall clock. If time synchronization steps it forward, a
 /// correct store measures more than tokio does.
 ///
-/// The wall clock is read first and last, so a delay between readings never hides a step.
+/// The readings of `wall` enclose those of `monotonic`, so a delay between them never hides a step.
 pub(super) struct Stopwatch {
     wall: SystemTime,
     tokio: tokio::time::Instant,

@@ -36,6 +36,7 @@ pub mod certificates;
 pub mod admit;
 pub mod own_releases;
 pub mod headroom;
+pub mod bursts;
 pub mod conformance;
 pub mod sim_world;
 pub mod interleave;

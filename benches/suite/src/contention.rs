@@ -141,7 +141,7 @@ impl Contest {
 }
 
 /// Returns the number of commands sent by clients of this kind, excluding calls within scripts.
-pub fn commands(fleet: &Fleet, kind: Kind) -> u64 {
+fn commands(fleet: &Fleet, kind: Kind) -> u64 {
     let calls =
         |server: &Server| kind.commands().iter().map(|name| server.calls(name)).sum::<u64>();
     fleet.iter().map(calls).sum()

@@ -25,10 +25,10 @@ fn of_process(pid: u32) -> Duration {
     Duration::from_nanos(on_cpu.sum())
 }
 
-/// Returns the resident memory of this process in bytes.
-pub fn resident() -> u64 {
+/// Returns the peak resident memory of this process in bytes.
+pub fn peak_resident() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
     kib.unwrap_or(0) * 1_024
 }

@@ -256,17 +256,6 @@ impl AnyLocker {
     }
 }
 
-impl Held {
-    /// Returns `true` if the guard reports the lock as lost. `rslock` cannot detect loss.
-    pub fn is_lost(&self) -> bool {
-        match self {
-            Self::Ours(guard) => guard.is_lost(),
-            Self::Distributed(handle) => *handle.lost_token().borrow(),
-            _ => false,
-        }
-    }
-}
-
 /// Calls `run` with a closure that awaits once, as real work does.
 pub async fn run(locker: &Locker, name: &str) -> Result<(), RunError> {
     let work = async |_: &FencedGuard| {

@@ -13,6 +13,7 @@ use std::{
 };
 
 mod baselines;
+mod bursts;
 mod dataset;
 mod charts;
 mod child;
@@ -38,7 +39,6 @@ mod plan;
 mod postgres;
 mod previous;
 mod quiet;
-mod renewals;
 mod report;
 mod results;
 mod round_trips;
@@ -70,7 +70,7 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     (eviction::NAME, eviction::run),
     (failing::NAME, failing::run),
     (contention::NAME, contention::run),
-    (renewals::NAME, renewals::run),
+    (bursts::NAME, bursts::run),
     (held_locks::NAME, held_locks::run),
     (postgres::NAME, postgres::run),
     (stores::NAME, stores::run),
@@ -89,8 +89,7 @@ fn main() -> ExitCode {
         [child::ARGUMENT, held_locks::client::MODE, ref rest @ ..] => held_locks::client::run(rest),
         [child::ARGUMENT, "trial", ref rest @ ..] => faults::child_trial(rest),
         [child::ARGUMENT, "version"] => println!("{}", machine::locked("quorumlock")),
-        [child::ARGUMENT, "hold", ref rest @ ..] => renewals::child_holds(rest),
-        [child::ARGUMENT, "wait", ref rest @ ..] => renewals::child_waits(rest),
+        [child::ARGUMENT, bursts::MODE, ref rest @ ..] => bursts::child(rest),
         _ => match Arguments::parse(&arguments).map(Arguments::run) {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {

@@ -10,9 +10,7 @@ use crate::{
     dataset::{Dataset, Metric, OURS},
     error::Failure,
     plan::Plan,
-    postgres,
-    renewals::LOST,
-    stores,
+    postgres, stores,
     support::{mysql, process::mortal_command},
 };
 
@@ -22,6 +20,7 @@ mod slow_flush;
 pub const NAME: &str = "held-locks";
 pub const GRANTED: Metric = Metric::new("locks granted", "");
 pub const LAST_GRANT: Metric = Metric::new("time to the last grant", "s");
+pub const LOST: Metric = Metric::new("held locks lost", "");
 pub const FLUSHES: Metric = Metric::new("delayed flushes", "");
 
 #[derive(Clone, Copy, PartialEq, Eq)]

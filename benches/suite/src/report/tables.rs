@@ -2,6 +2,7 @@
 
 use self::Column::{Named, Of, Ours, OwnRatio, Ratio};
 use crate::{
+    bursts,
     concurrent_sql::UPDATE,
     contention::{self, ACQUISITIONS, WAIT_P99},
     counts::{self, INSTRUCTIONS},
@@ -11,7 +12,6 @@ use crate::{
     measure::{P50, PAIRS, SERVER_CPU},
     network,
     postgres::{self, ADVISORY, HANDOFFS},
-    renewals,
     round_trips::{self, ROUND_TRIPS},
     sharding, stores, uncontended,
 };
@@ -103,6 +103,20 @@ pub const PUBLISHED: &[Table] = &[
              before its first lock, so keep one client per process.",
         columns: &[Named("quorumlock", ROUND_TRIPS, OURS), Named("rslock", ROUND_TRIPS, RSLOCK)],
     },
+    Table {
+        scenarios: &[bursts::NAME],
+        title: "Bursts",
+        about: "10,000 simultaneous calls of one client on loopback, each in its own task. *Growth* \
+             divides the result of 40,000 calls by that of 4,000. The benchmark fails if the client \
+             loses an unrelated lock.",
+        columns: &[
+            Ours(bursts::TIME),
+            OwnRatio(bursts::VERSUS_RUN),
+            OwnRatio(bursts::TIME_GROWTH),
+            OwnRatio(bursts::MEMORY_GROWTH),
+            Ours(bursts::ERRORS),
+        ],
+    },
 ];
 
 /// The tables that a run only prints.
@@ -165,17 +179,6 @@ pub const PRINTED: &[Table] = &[
         ],
     },
     Table {
-        scenarios: &[renewals::NAME],
-        title: "Renewal and client memory",
-        about: "`acquire` on five nodes. CPU use is a percentage of one core.",
-        columns: &[
-            Ours(renewals::CLIENT),
-            Ours(renewals::MEMORY),
-            Ours(renewals::LOST),
-            Ours(renewals::WAITER_MEMORY),
-        ],
-    },
-    Table {
         scenarios: &[held_locks::NAME],
         title: "Many held locks",
         about: "one client with default settings tries to acquire 10,000 locks within 30 s from 64 \
@@ -185,7 +188,7 @@ pub const PRINTED: &[Table] = &[
         columns: &[
             Ours(held_locks::GRANTED),
             Ours(held_locks::LAST_GRANT),
-            Ours(renewals::LOST),
+            Ours(held_locks::LOST),
             Ours(held_locks::FLUSHES),
         ],
     },

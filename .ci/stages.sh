@@ -8,7 +8,7 @@ source .ci/tools.sh
 
 # shellcheck disable=SC2034 # read by `.ci/run`
 release=(
-    gate advisories semver toolchains features install
+    gate advisories semver toolchains features install bursts
     simulation-5000 chaos_all_faults chaos_docker chaos_released chaos_adapter-{consul,kubernetes,zookeeper}
 )
 # shellcheck disable=SC2034
@@ -180,6 +180,10 @@ stage_benchmarks() {
     local suite=(--manifest-path benches/suite/Cargo.toml --target-dir target --features etcd)
     step cargo run "${suite[@]}" -- --smoke
     step cargo test "${suite[@]}" --bins --bench operations
+}
+
+stage_bursts() {
+    step must_run_tests cargo test --release --all-features --test bursts -- --test-threads 1 --nocapture
 }
 
 stage_mutants() {

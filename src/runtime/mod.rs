@@ -10,6 +10,7 @@ pub(crate) mod timer;
 pub(crate) mod future_set;
 pub(crate) mod io_thread;
 pub(crate) mod spawn;
+pub(crate) mod pacer;
 pub(crate) mod backoff;
 pub(crate) mod race;
 pub(crate) mod resolver;

@@ -6,7 +6,13 @@ use fred::types::Value;
 use tokio::time::Instant;
 
 use super::wire::Request;
-use crate::backend::redis::{protocol::script::Script, transport::request::Encoder};
+use crate::{
+    backend::redis::{
+        protocol::{read_keys, script::Script},
+        transport::request::Encoder,
+    },
+    types::Key,
+};
 
 /// The length of a digest or a `run_id`.
 const ID_LENGTH: usize = 40;
@@ -35,7 +41,7 @@ impl Uplink {
     }
 }
 
-/// Returns the size of the lock operations or lock scripts in a request. Other commands are free.
+/// Returns the size of the lock operations, reads or lock scripts in a request. Other commands are free.
 fn size(request: &Request) -> usize {
     let id = "0".repeat(ID_LENGTH);
     let digests = Script::WORK.map(|_| id.clone());
@@ -49,12 +55,16 @@ fn size(request: &Request) -> usize {
         Request::Inspect { scope, .. } if scope.scripts => {
             Some(Script::WORK.map(|script| Value::from(script.text_for(&id))).into())
         }
-        Request::Inspect { .. }
-        | Request::Hello { .. }
-        | Request::Mark { .. }
-        | Request::Holder { .. }
-        | Request::ReadKeys { .. }
-        | Request::Close => None,
+        Request::Holder { key, .. } => {
+            Some(["PTTL", key.as_str(), "GET", key.as_str()].map(Value::from).into())
+        }
+        Request::ReadKeys { read, .. } => {
+            let keys = read.keys.iter().map(Key::as_str);
+            Some(keys.chain([read_keys::script()]).map(Value::from).collect())
+        }
+        Request::Inspect { .. } | Request::Hello { .. } | Request::Mark { .. } | Request::Close => {
+            None
+        }
     };
     let lengths = arguments.iter().flatten().map(|value| value.as_bytes().map_or(0, <[u8]>::len));
     lengths.map(|length| length.saturating_add(FRAMING)).sum()

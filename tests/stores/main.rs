@@ -26,6 +26,7 @@ mod outages;
 mod slow;
 mod limited;
 mod headroom;
+mod bursts;
 mod reserve;
 mod slots;
 mod ordinary;

@@ -382,7 +382,8 @@ impl LockerBuilder {
     /// `Contended` if a quarter of the limit is in flight for the same name.
     ///
     /// Renewals, releases and other requests on held locks each have a separate limit of the same
-    /// size. Raise the limit for high throughput over long round trips.
+    /// size. So do reads, such as `holder`, whose limit is at least 128, and which queue beyond it.
+    /// Raise the limit for high throughput over long round trips.
     pub fn max_in_flight(mut self, max_in_flight: usize) -> Self {
         self.max_in_flight = max_in_flight;
         self

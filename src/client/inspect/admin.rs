@@ -57,6 +57,9 @@ impl Locker {
     /// Keys that were set by hand are included; without a TTL, their remaining time is `Duration::MAX`.
     /// So is a [detached](Holder::is_detached) lock that remains on only a minority of the nodes.
     ///
+    /// On Redis, each listing opens its own connections, so hundreds of concurrent calls can fail. To
+    /// serve requests, cache the result or use [`holder`](Self::holder).
+    ///
     /// # Errors
     ///
     /// Returns [`AcquireError::NoQuorum`] if too few nodes reply, or [`AcquireError::ShutDown`] after a shutdown.
@@ -213,6 +216,8 @@ impl Locker {
 
     /// Returns the sorted keys of all completion records. For [`once`](Self::once) and [`once_per`](Self::once_per), the
     /// key is the job's name.
+    ///
+    /// Like [`holders`](Self::holders), this is not meant for many concurrent calls.
     ///
     /// # Errors
     ///

@@ -21,7 +21,7 @@ use tracing::Instrument;
 
 use crate::{
     backend::interface::Pending,
-    runtime::{Mutex, MutexGuard, Spawner},
+    runtime::{Mutex, MutexGuard, Spawner, pacer::Pacer},
     types::AcquireError,
 };
 
@@ -33,6 +33,8 @@ pub(in crate::client) struct Background {
     /// Dropped on shutdown, because it keeps the I/O thread running.
     spawner: Mutex<Option<Spawner>>,
     tasks: TaskTracker,
+    /// Any number of calls can start a task at once.
+    pacer: Pacer,
     /// Cancelled when the shutdown begins.
     pub(in crate::client) closing: CancellationToken,
     /// The locks whose work the shutdown has cancelled, once it has done so.
@@ -44,6 +46,7 @@ impl Background {
         Self {
             spawner: Mutex::new(Some(spawner)),
             tasks: TaskTracker::new(),
+            pacer: Pacer::new(),
             closing: CancellationToken::new(),
             cancelled: OnceLock::new(),
         }
@@ -70,7 +73,8 @@ impl Background {
         // A runtime that has ended drops the task at once, which must not happen under the mutex.
         let spawner = self.spawner().clone();
         if let Some(spawner) = spawner {
-            spawner.spawn(task.map(|output| drop(sender.send(output))));
+            let task = task.map(|output| drop(sender.send(output))).boxed();
+            spawner.spawn(self.pacer.clone().run(task));
         }
         receiver
     }

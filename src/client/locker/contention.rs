@@ -2,6 +2,7 @@
 //!
 //! The backend retries outages. A refusal can have two other causes: the client's own failed attempt
 //! holds the lock until its release arrives, or several callers have split the votes of Redis nodes.
+//! The client's own load must not be mistaken for such callers.
 
 use std::time::Duration;
 
@@ -45,6 +46,24 @@ enum Blocker {
 /// Every backend stores the owner ID as part of a longer text.
 fn is_own(stored: &str, own: &[OwnerId]) -> bool {
     own.iter().any(|owner| stored.contains(owner.text().as_str()))
+}
+
+/// Whether the client's own load can explain a refusal for which the read has found no holder.
+///
+/// Otherwise, some node had another owner's key. That counts even if the read fails, as it does
+/// beside a holder whose majority includes a failed node.
+fn may_be_own_load(refusal: &AcquireError, read_error: Option<&AcquireError>) -> bool {
+    let is_unconfirmed = read_error.is_some_and(|error| error.is_overload() || !was_sent(refusal));
+    refusal.is_overload() || is_unconfirmed
+}
+
+/// Whether a refusal came from the servers, and not from the client's queue.
+fn was_sent(refusal: &AcquireError) -> bool {
+    refusal
+        .nodes()
+        .into_iter()
+        .flatten()
+        .any(|node| node.outcome != NodeOutcome::Failed(NodeFailure::NotAsked))
 }
 
 /// Describes the holder for an error, if it has an identity. Other programs can store any text as that.
@@ -93,7 +112,14 @@ impl Locker {
             }
 
             // The refusal is ambiguous, so read the lock. Retry if it shows no other caller.
-            let blocker = self.blocker(name, &abandoned).await;
+            let read = self.backend.holder(name).await;
+            let blocker = match &read {
+                Ok(None) | Err(_) if may_be_own_load(&refusal, read.as_ref().err()) => {
+                    Blocker::Unknown
+                }
+                Ok(holder) => self.blocker(name, holder.as_ref(), &abandoned).await,
+                Err(_) => self.blocker(name, None, &abandoned).await,
+            };
             match blocker {
                 Blocker::OtherOwner => return Ok(Tried::Held),
                 Blocker::Rivals => return Ok(Tried::Tied),
@@ -103,7 +129,13 @@ impl Locker {
             let left = deadline.since(self.clock.now());
             if left.is_zero() {
                 // No other holder was confirmed, so report an outage instead of contention.
-                return Err(as_outage(refusal).waited(self.clock.now().since(called)));
+                let error = match (read, refusal) {
+                    (_, refusal) if !abandoned.is_empty() => as_outage(refusal),
+                    (Err(error), _) => self.explain(error, name),
+                    (Ok(_), AcquireError::Contended(attempt)) => AcquireError::NoQuorum(attempt),
+                    (Ok(_), refusal) => refusal,
+                };
+                return Err(error.waited(self.clock.now().since(called)));
             }
             tracing::debug!(lock = name, ?blocker, "no other holder confirmed; retrying");
             refusals = refusals.saturating_add(1);
@@ -135,7 +167,7 @@ impl Locker {
             read.ok().and_then(Result::ok).flatten()
         } else {
             let holder = self.backend.holder(name).await.ok().flatten();
-            if self.blocker_of(name, holder.as_ref(), &own).await == Blocker::OwnAttempt {
+            if self.blocker(name, holder.as_ref(), &own).await == Blocker::OwnAttempt {
                 return as_outage(refusal);
             }
             holder
@@ -147,14 +179,9 @@ impl Locker {
         }
     }
 
-    /// Reads the lock after a refusal. `own` lists the client's abandoned attempts.
-    async fn blocker(&self, name: &str, own: &[OwnerId]) -> Blocker {
-        let holder = self.backend.holder(name).await.ok().flatten();
-        self.blocker_of(name, holder.as_ref(), own).await
-    }
-
-    /// `holder` is `None` if the lock has none, or if the read has failed.
-    async fn blocker_of(&self, name: &str, holder: Option<&Holder>, own: &[OwnerId]) -> Blocker {
+    /// `holder` is `None` if the lock has none, or if the read has failed. `own` lists the client's
+    /// abandoned attempts.
+    async fn blocker(&self, name: &str, holder: Option<&Holder>, own: &[OwnerId]) -> Blocker {
         if let Some(holder) = holder {
             // Another task's attempt may have failed at first, and then succeeded with the same owner ID.
             let is_abandoned = is_own(&holder.owner, own) && !self.context.held.contains(name);

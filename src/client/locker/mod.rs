@@ -118,6 +118,8 @@ pub struct Locker {
     pub(super) semaphores: Arc<Queues>,
     /// Limits the attempts of all writers that are draining their readers.
     pub(super) fan_out: Arc<Semaphore>,
+    /// Limits the repeated searches of all semaphores.
+    pub(super) searches: Arc<Semaphore>,
     /// Limits the concurrent tries of `acquire_all`. A call that is not polled keeps its permits, so
     /// no task may wait for one.
     pub(super) set_tries: Arc<Semaphore>,
@@ -160,6 +162,7 @@ impl Locker {
 
         Self {
             fan_out: Arc::new(Semaphore::new(backend.max_fan_out())),
+            searches: Arc::new(Semaphore::new(backend.max_fan_out())),
             set_tries: Arc::new(Semaphore::new(backend.max_fan_out())),
             job_poller: Arc::new(jobs),
             lock_poller: Arc::new(locks),

@@ -7,3 +7,4 @@ mod inspect;
 mod shared;
 mod leader;
 mod jobs;
+mod bursts;

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use futures::{FutureExt, future::join_all};
-use tokio::time::timeout;
+use futures::future::join_all;
 
 use super::RedisBackend;
 use crate::{
-    backend::{interface::RecordKind, redis::driver::NodeDriver},
-    types::{AcquireError, Answer, Key, NodeFailure, NodeOutcome},
+    backend::interface::RecordKind,
+    types::{AcquireError, Answer, NodeOutcome},
 };
 
 impl RedisBackend {
@@ -20,14 +19,15 @@ impl RedisBackend {
     ) -> Result<Option<Duration>, AcquireError> {
         let started = self.quorum.clock.now();
         let key = self.key(RecordKind::Completion, key);
-        let read = |driver| read_ttl(driver, &key, self.node_timeout);
-        let replies = join_all(self.quorum.drivers.iter().map(read)).await;
+        let drivers = self.quorum.drivers.iter();
+        let replies =
+            join_all(drivers.map(|driver| driver.read(key.clone(), self.node_timeout))).await;
 
         let mut longest = None;
         let mut outcomes = Vec::new();
         for reply in replies {
-            if let Ok(ttl) = reply {
-                longest = longest.max(ttl);
+            if let Ok(Some((_, ttl))) = reply {
+                longest = longest.max(Some(ttl));
             }
             outcomes.push(NodeOutcome::from(reply.map(|_| Answer::Done)));
         }
@@ -39,20 +39,4 @@ impl RedisBackend {
         }
         Ok(longest)
     }
-}
-
-/// Reads the remaining TTL of `key` on one node. Yields `None` if the key does not exist.
-fn read_ttl(
-    driver: &NodeDriver,
-    key: &Key,
-    node_timeout: Duration,
-) -> impl Future<Output = Result<Option<Duration>, NodeFailure>> {
-    // `holder` reads the value and TTL of any key, not only of a lock.
-    timeout(node_timeout, driver.holder(key.clone())).map(move |reply| {
-        let Ok(Ok(read)) = reply else {
-            // The timeout elapsed, or the driver dropped the request.
-            return Err(NodeFailure::Timeout { after: node_timeout });
-        };
-        Ok(read?.map(|(_value, ttl)| ttl))
-    })
 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt, future::join_all, stream::FuturesUnordered};
-use tokio::time::{timeout, timeout_at};
+use tokio::time::timeout_at;
 
 use crate::{
     backend::{
@@ -112,51 +112,44 @@ pub(crate) async fn holder(
 ) -> Result<Option<Holder>, AcquireError> {
     let mut reads = FuturesUnordered::new();
     for (index, driver) in quorum.drivers.iter().enumerate() {
-        reads.push(driver.holder(key.clone()).map(move |reply| (index, reply)));
+        reads.push(driver.read(key.clone(), node_timeout).map(move |reply| (index, reply)));
     }
 
     let started = quorum.clock.now();
     let nodes = quorum.drivers.len();
     let mut responses = Vec::new();
-    // The outcomes are only for the error, where a node without a reply appears as timed out.
-    let mut outcomes =
-        vec![NodeOutcome::Failed(NodeFailure::Timeout { after: node_timeout }); nodes];
+    // The outcomes are only for the error.
+    let mut outcomes = vec![NodeOutcome::Pending; nodes];
 
     // Collect the replies, and stop as soon as one owner has the key on a quorum.
-    let find_holder = async {
-        while let Some((index, reply)) = reads.next().await {
-            // A request that the driver dropped counts as unanswered.
-            let Ok(read) = reply else { continue };
-            let Some(outcome) = outcomes.get_mut(index) else { continue };
-            let response = match as_lock(read, quorum.has_raw_keys()) {
-                Ok(response) => response,
-                Err(failure) => {
-                    *outcome = NodeOutcome::Failed(failure);
-                    continue;
-                }
-            };
-
-            *outcome = NodeOutcome::Answered(answer(&response));
-            responses.push(response);
-            if let Some(holder) = quorum_holder(&responses, nodes) {
-                return Some(with_age(holder, quorum));
+    while let Some((index, read)) = reads.next().await {
+        let Some(outcome) = outcomes.get_mut(index) else { continue };
+        let response = match as_lock(read, quorum.has_raw_keys()) {
+            Ok(response) => response,
+            Err(failure) => {
+                *outcome = NodeOutcome::Failed(failure);
+                continue;
             }
-        }
-        None
-    };
-    let holder = timeout(node_timeout, find_holder).await.unwrap_or(None);
+        };
 
-    if holder.is_some() || is_free(&responses, nodes) {
-        return Ok(holder);
+        *outcome = NodeOutcome::Answered(answer(&response));
+        responses.push(response);
+        if let Some(holder) = quorum_holder(&responses, nodes) {
+            return Ok(Some(with_age(holder, quorum)));
+        }
+    }
+
+    if is_free(&responses, nodes) {
+        return Ok(None);
     }
     Err(AcquireError::NoQuorum(quorum.failed_attempt(&outcomes, started)))
 }
 
 pub(super) async fn stored_owners(quorum: &Quorum, key: Key, limit: Duration) -> Vec<String> {
-    let reads = quorum.drivers.iter().map(|driver| timeout(limit, driver.holder(key.clone())));
+    let reads = quorum.drivers.iter().map(|driver| driver.read(key.clone(), limit));
     let mut owners = Vec::new();
     for reply in join_all(reads).await {
-        if let Ok(Ok(Ok(Some((value, _))))) = reply {
+        if let Ok(Some((value, _))) = reply {
             owners.push(value);
         }
     }

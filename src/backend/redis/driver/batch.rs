@@ -11,9 +11,12 @@ use std::collections::VecDeque;
 
 use foldhash::{HashSet, HashSetExt};
 
-use crate::backend::redis::{
-    protocol::Operation,
-    safety::{AdmittedId, Cleared},
+use crate::{
+    backend::redis::{
+        protocol::Operation,
+        safety::{AdmittedId, Cleared},
+    },
+    types::Key,
 };
 
 /// An operation waiting to be sent.
@@ -64,6 +67,10 @@ impl Outbox {
 
     pub(super) fn len(&self) -> usize {
         self.0.len()
+    }
+
+    pub(super) fn contains(&self, key: &Key) -> bool {
+        self.0.iter().any(|queued| queued.cleared.operation().key() == Some(key))
     }
 
     pub(super) fn clear(&mut self) {

@@ -10,7 +10,7 @@ use tokio::{sync::oneshot, time::timeout};
 use super::{Quorum, claim::Claim, decision::decide};
 use crate::{
     backend::redis::{
-        driver::{NodeDriver, Release},
+        driver::{NodeDriver, Reading, Release},
         safety::{Ended, tally::Decision},
     },
     runtime::Moment,
@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// A read of a key's value and remaining TTL on one node.
-type PendingRead = oneshot::Receiver<Result<Option<(String, Duration)>, NodeFailure>>;
+type PendingRead = oneshot::Receiver<Reading>;
 
 /// What an attempt needs from a ticket.
 #[derive(Clone, Copy)]
@@ -50,7 +50,7 @@ pub(super) async fn swap(
     //    the replies.
     let requested = claim.now();
     let drivers = claim.quorum().drivers.iter();
-    let reads: Vec<_> = drivers.map(|driver| driver.holder(resumption.key.clone())).collect();
+    let reads: Vec<_> = drivers.map(|driver| driver.start_read(resumption.key.clone())).collect();
 
     // 2. Send the swap, and count the votes.
     claim.resume(resumption.owner, resumption.until, resumption.lineages, params);

@@ -143,7 +143,7 @@ impl Copies {
     /// Reads all nodes. Fails if too few reply to establish the record or its absence.
     async fn find(&self, max_age: Duration) -> Result<Option<Found>, AcquireError> {
         let started = self.quorum.clock.now();
-        let reads = self.collect(started, max_age).await;
+        let reads = self.collect(started, max_age).await?;
         let replies: Vec<_> = reads.iter().map(|read| read.clone().ok()).collect();
         let has_quorum = replies.iter().flatten().count() >= self.quorum.majority_size();
         let found = self.select_copy(replies);
@@ -154,9 +154,13 @@ impl Copies {
             return Ok(found);
         }
 
+        Err(self.no_quorum(reads, started))
+    }
+
+    fn no_quorum(&self, reads: Vec<Result<Stored, NodeFailure>>, started: Moment) -> AcquireError {
         let outcomes: Vec<NodeOutcome> =
             reads.into_iter().map(|read| read.map(|_| Answer::Missing).into()).collect();
-        Err(AcquireError::NoQuorum(self.quorum.failed_attempt(&outcomes, started)))
+        AcquireError::NoQuorum(self.quorum.failed_attempt(&outcomes, started))
     }
 
     /// Selects the newest copy, or the oldest one of a first attempt.
@@ -177,33 +181,41 @@ impl Copies {
     /// Returns each node's copy of the record, or its failure.
     ///
     /// Retries the failed nodes until a copy is found, the replies cover every record written
-    /// within `max_age`, or `MAX_WAIT` has passed since `started`.
+    /// within `max_age`, or `MAX_WAIT` has passed since `started`. Fails if the client's own
+    /// load has kept it from reading a node that it needs.
     async fn collect(
         &self,
         started: Moment,
         max_age: Duration,
-    ) -> Vec<Result<Stored, NodeFailure>> {
+    ) -> Result<Vec<Result<Stored, NodeFailure>>, AcquireError> {
         let Quorum { drivers, registry, clock, .. } = &*self.quorum;
         let since_ms = registry.server_unix_ms().saturating_sub(millis(max_age));
         // Every node starts as timed out. Each pass reads the nodes whose entry is still a failure.
         let mut replies = vec![Err(NodeFailure::Timeout { after: MAX_WAIT }); drivers.len()];
         let mut read_timeout = self.timeout;
+        let mut deadline = started.plus(MAX_WAIT);
 
         loop {
+            // The time behind other reads must not shorten the wait for a slow node.
+            let due = clock.now().plus(read_timeout);
             self.read_unanswered(&mut replies, read_timeout).await;
+            deadline = deadline.plus(clock.now().since(due));
 
             let has_replied: Vec<bool> = replies.iter().map(Result::is_ok).collect();
-            let time_left = MAX_WAIT.saturating_sub(clock.now().since(started));
             // One copy of a state record is not enough, because another node may have a newer one.
             let is_found = !self.kind.is_state() && replies.iter().flatten().any(Option::is_some);
-            if is_found || time_left.is_zero() {
-                return replies;
-            }
-
             let replies_cover_max_age =
                 proves_absence(&has_replied, &registry.admissions(), since_ms);
-            if replies_cover_max_age {
-                return replies;
+            if is_found || replies_cover_max_age {
+                return Ok(replies);
+            }
+
+            if replies.iter().any(|reply| reply.as_ref().is_err_and(NodeFailure::is_overload)) {
+                return Err(self.no_quorum(replies, started));
+            }
+            let time_left = deadline.since(clock.now());
+            if time_left.is_zero() {
+                return Ok(replies);
             }
 
             sleep(RETRY_DELAY).await;
@@ -218,11 +230,11 @@ impl Copies {
             replies.iter_mut().zip(&self.quorum.drivers).filter(|(reply, _)| reply.is_err());
         let mut reads = Vec::new();
         for (reply, driver) in unanswered {
-            // `holder` reads the value and TTL of any key. A key without a TTL is not a record.
-            let read = timeout(limit, driver.holder(self.key.clone()));
+            let read = driver.read(self.key.clone(), limit);
             reads.push(async move {
-                if let Ok(Ok(result)) = read.await {
-                    *reply = result.map(if_expiring);
+                match read.await {
+                    Err(NodeFailure::Timeout { .. }) => {}
+                    result => *reply = result.map(if_expiring),
                 }
             });
         }
@@ -277,10 +289,7 @@ impl Quorum {
         limit: Duration,
     ) -> Result<Option<Record>, ()> {
         let driver = self.drivers.get(index).ok_or(())?;
-        let Ok(Ok(reply)) = timeout(limit, driver.holder(key.clone())).await else {
-            return Err(());
-        };
-        match reply {
+        match driver.read(key.clone(), limit).await {
             Ok(stored) => Ok(if_expiring(stored).map(|(value, left)| Record::parse(&value, left))),
             Err(failure) if failure.error_code() == Some(ErrorCode::WrongType) => Ok(None),
             Err(_) => Err(()),

@@ -52,7 +52,8 @@ struct Removal {
 impl Locker {
     /// Returns the state of every job that a replica has [scheduled](Self::schedule), sorted by name.
     ///
-    /// On Redis, this scans the whole database and needs the `+scan` permission.
+    /// On Redis, this scans the whole database and needs the `+scan` permission. Like
+    /// [`holders`](Self::holders), it is not meant for many concurrent calls.
     ///
     /// # Errors
     ///

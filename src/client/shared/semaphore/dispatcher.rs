@@ -10,8 +10,10 @@
 //! 2. All requests are cancelled when the last caller leaves.
 //! 3. A burst of callers does not become a burst of requests.
 //! 4. A caller is refused only by a search that began after its call.
+//! 5. Repeated searches take turns with those of the client's other semaphores. The search for a
+//!    new caller, or for one whose wait has ended, needs no turn.
 //!
-//! A search takes one read per node for every 64 permits, and is repeated at least once a second.
+//! A search takes one read per node for every 64 permits, and is normally repeated within a second.
 //! The client queues for two permits per waiter, and for more every 200 ms.
 
 use std::{collections::VecDeque, ops::ControlFlow, time::Duration};
@@ -21,7 +23,10 @@ use futures::{
     future::{BoxFuture, OptionFuture},
     stream::FuturesUnordered,
 };
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    sync::SemaphorePermit,
+    time::{Instant, sleep, sleep_until},
+};
 
 use super::search::{Next, Search};
 use crate::{
@@ -138,9 +143,12 @@ struct State<'a> {
     /// The latest contention that ended a search.
     refusal: Option<AcquireError>,
     pause: Duration,
-    search_at: Instant,
-    /// Whether the next search repeats a failed call, and so also waits for the backend's pause.
-    is_retry: bool,
+    /// When to search for a new caller.
+    search_at: Option<Instant>,
+    /// Resolves when a failed search may be repeated.
+    repeat: Option<BoxFuture<'a, Option<SemaphorePermit<'a>>>>,
+    /// Held by a repeated search until it fails or finds a slot.
+    search_turn: Option<SemaphorePermit<'a>>,
     /// Exists once a search has failed.
     window: Option<Window>,
     /// The slots that the client is not queued for.
@@ -171,8 +179,9 @@ impl<'a> State<'a> {
             guesses,
             refusal: None,
             pause: MIN_PAUSE,
-            search_at: Instant::now(),
-            is_retry: false,
+            search_at: Some(Instant::now()),
+            repeat: None,
+            search_turn: None,
             // The client queues for no slot until a search has failed.
             window: None,
             unqueued_slots: order.into(),
@@ -204,22 +213,22 @@ impl<'a> State<'a> {
     /// Waits for one event and handles it: a reply, a change in the callers, the time for the next
     /// search, or the time to widen the window, which limits how many slots the client queues for.
     async fn handle_next_event(&mut self, demand: &Demand) {
-        let Self { search_at, is_retry, locker, .. } = *self;
-        let search_due = async move {
-            sleep_until(search_at).await;
-            if is_retry {
-                // The last search failed with an error other than contention.
-                locker.backend.before_retry().await;
-            }
-        };
+        let search_due = self.search_at.map(sleep_until);
+        // Only a full semaphore needs more requests. After an overload, they would cause the next one.
+        let is_full = self.refusal.is_some();
         let widening_due = self.window.as_ref().map(|window| sleep_until(window.widen_at));
 
         tokio::select! {
             biased;
             Some(event) = self.requests.next() => self.handle(event),
             () = demand.changed.notified() => {}
-            () = search_due, if self.search.is_none() => self.is_retry = false,
-            Some(()) = OptionFuture::from(widening_due) => {
+            Some(()) = OptionFuture::from(search_due), if self.search.is_none() => {}
+            Some(turn) = OptionFuture::from(self.repeat.as_mut()) => {
+                self.repeat = None;
+                self.search_turn = turn;
+                self.search_at = Some(Instant::now());
+            }
+            Some(()) = OptionFuture::from(widening_due), if is_full => {
                 if let Some(window) = &mut self.window {
                     window.widen();
                 }
@@ -229,20 +238,20 @@ impl<'a> State<'a> {
 
     fn start_search_if_due(&mut self, demand: &Demand) {
         if demand.has_newcomers {
-            self.search_at = self.search_at.min(due_after(PAUSE_AFTER_ARRIVAL));
-            self.is_retry = false;
+            self.search_at.get_or_insert_with(|| due_after(PAUSE_AFTER_ARRIVAL));
         }
 
         // A caller that does not wait needs a search now, even during a pause.
         let has_impatient_caller = demand.callers > demand.waiting;
         let is_due = has_impatient_caller || self.is_pause_over();
         if self.search.is_none() && is_due {
+            self.repeat = None;
             self.search = Some(Search::new(demand.position, std::mem::take(&mut self.guesses)));
         }
     }
 
     fn is_pause_over(&self) -> bool {
-        !self.is_retry && Instant::now() >= self.search_at
+        self.search_at.is_some_and(|due| Instant::now() >= due)
     }
 
     /// Tries the search's next slots, with at most one attempt in flight for each caller.
@@ -289,13 +298,31 @@ impl<'a> State<'a> {
             tracing::debug!(lock = self.slots.name.as_str(), permits, "semaphore is full");
         }
         self.locker.semaphores.refuse(self.slots, position, &error);
-        self.is_retry = !error.is_contended();
-        self.refusal = error.is_contended().then_some(error);
 
         self.search = None;
-        self.search_at = due_after(self.pause);
+        self.search_at = None;
+        self.search_turn = None;
+        self.repeat = Some(self.wait_to_repeat(&error));
         self.pause = self.pause.saturating_mul(2).min(MAX_PAUSE);
-        self.window.get_or_insert_with(|| Window::new(permits));
+
+        if !error.is_overload() {
+            self.window.get_or_insert_with(|| Window::new(permits));
+        }
+        self.refusal = error.is_contended().then_some(error);
+    }
+
+    /// Waits for the pause, then for the backend's own pause in an outage, and then for a turn.
+    fn wait_to_repeat(&self, error: &AcquireError) -> BoxFuture<'a, Option<SemaphorePermit<'a>>> {
+        let locker = self.locker;
+        let pause = sleep(self.pause);
+        let is_outage = !error.is_contended();
+        Box::pin(async move {
+            pause.await;
+            if is_outage {
+                locker.backend.before_retry().await;
+            }
+            locker.searches.acquire().await.ok()
+        })
     }
 
     fn try_slot(&mut self, slot: usize) {
@@ -331,6 +358,7 @@ impl<'a> State<'a> {
             Event::Tried(_, Ok(grant)) => {
                 // More slots may be free, so search sooner and with more concurrent attempts.
                 self.pause = MIN_PAUSE;
+                self.search_turn = None;
                 self.max_attempts = self.max_attempts.saturating_add(1).min(MAX_ATTEMPTS);
                 self.locker.semaphores.deliver(self.slots, Ok(grant));
             }

@@ -5,6 +5,7 @@ mod failing_servers;
 mod in_flight;
 mod latency;
 mod pending_releases;
+mod reads;
 mod reclaim;
 mod reconnection;
 mod release_backlog;

@@ -427,8 +427,8 @@ fn instances(quorum: &Quorum) -> Vec<Instance> {
 async fn stages(quorum: &Quorum, transfers: &[Transfer]) -> Vec<Option<Stage>> {
     let key = &quorum.registry.keys().copied();
     join_all(transfers.iter().map(|transfer| async move {
-        let read = quorum.drivers.get(transfer.source.index)?.holder(key.clone());
-        let Ok(Ok(Ok(stored))) = timeout(REQUEST_TIMEOUT, read).await else { return None };
+        let source = quorum.drivers.get(transfer.source.index)?;
+        let stored = source.read(key.clone(), REQUEST_TIMEOUT).await.ok()?;
         Some(transfer.stage(stored.as_ref().map(|(text, _)| text.as_str())))
     }))
     .await

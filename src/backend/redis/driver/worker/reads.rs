@@ -1,0 +1,75 @@
+//! Sends the [queued reads](crate::backend::redis::driver::reads).
+
+use super::Worker;
+use crate::{
+    backend::redis::{
+        driver::reads::{MIN_BATCH, Read},
+        protocol::{Link, Node},
+    },
+    types::NodeFailure,
+};
+
+impl<N: Node> Worker<N> {
+    /// Sends queued reads, up to the in-flight limit.
+    pub(super) fn send_queued_reads(&mut self) {
+        // A read from an unresponsive node would only delay the caller.
+        if let Some(unavailable) = self.connection.unavailable() {
+            return self.reads.fail_queued(&unavailable);
+        }
+
+        while let Some(reads) = self.reads.take_next() {
+            // A read bypasses the queue of calls, which may contain the lock's release.
+            for read in &reads {
+                self.send_releases_of(&read.key);
+            }
+            self.flush_now();
+            self.send_reads(reads);
+        }
+    }
+
+    pub(super) fn send_reads(&mut self, reads: Vec<Read>) {
+        if reads.len() >= MIN_BATCH {
+            return self.send_batch_of_reads(reads);
+        }
+        for read in reads {
+            self.send_plain_read(read);
+        }
+    }
+
+    pub(super) fn send_plain_read(&mut self, read: Read) {
+        let Some(link) = self.connection.responsive_link() else { return };
+
+        let reply = link.holder(&read.key);
+        let finish = self.reads.start(1);
+        self.calls.run(async move {
+            read.answer(reply.await);
+            drop(finish);
+        });
+    }
+
+    /// Unlike a plain read, this reports a key of the wrong type as missing instead of failing. Such
+    /// a key is neither a lock nor a record.
+    fn send_batch_of_reads(&mut self, reads: Vec<Read>) {
+        let Some(link) = self.connection.responsive_link() else { return };
+
+        let with_ttl = true;
+        let reply = link.read_keys(reads.iter().map(|read| read.key.clone()).collect(), with_ttl);
+        let finish = self.reads.start(reads.len());
+        self.calls.run(async move {
+            match reply.await {
+                Ok(values) => {
+                    for (read, value) in reads.into_iter().zip(values) {
+                        read.answer(Ok(value));
+                    }
+                }
+                // The ACL may forbid scripts or one of the keys, or a slot may be migrating.
+                Err(NodeFailure::Rejected { .. }) => drop(finish.send(reads)),
+                Err(failure) => {
+                    for read in reads {
+                        read.answer(Err(failure.clone()));
+                    }
+                }
+            }
+        });
+    }
+}

@@ -51,6 +51,21 @@ async fn stampede_on_a_held_lock_is_served() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn burst_of_detaches_and_resumptions_keeps_every_lock() {
+    let cluster = SimCluster::new(3);
+    let (_, locker) = process_with(&cluster, new_fleet().max_in_flight(16)).await;
+    let guards =
+        join_all((0..50).map(async |n| locker.acquire(&format!("r{n}")).await.unwrap())).await;
+
+    let tickets =
+        join_all(guards.into_iter().map(async |guard| guard.detach(HOUR).await.unwrap())).await;
+    let impatient = locker.with_options(LockOptions::new().wait_timeout(MS(0)));
+    for resumed in join_all(tickets.iter().map(|ticket| impatient.resume(ticket))).await {
+        assert!(!resumed.unwrap().is_lost());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn burst_on_new_semaphores_leaves_room_for_other_calls() {
     let cluster = SimCluster::new(1);
     let (process, locker) = process_with(&cluster, new_fleet().max_in_flight(16)).await;

@@ -41,6 +41,7 @@ impl RedisBackend {
         // The attempt never queues, so it needs no queue position.
         let since = 0;
 
+        let _permit = self.quorum.ticket_permit(key).await;
         match attempt(&self.quorum, key, is_fenced, params, since, mode).await {
             Ok(mut granted) => {
                 // The claim tracks the keys that this attempt has taken over. Releasing it would undo the

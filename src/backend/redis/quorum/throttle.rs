@@ -2,7 +2,7 @@
 //!
 //! New waiters, polling waiters and the non-waiting callers of any one name each get a quarter of
 //! `max_in_flight`. No burst of waiters, and no load on a single name, can therefore use up a
-//! node's capacity for acquisitions.
+//! node's capacity for acquisitions. Tickets get the same share of the capacity for held locks.
 
 use std::{pin::pin, time::Duration};
 
@@ -26,6 +26,7 @@ pub(super) struct Throttle {
     pub(super) tries: LocalQueues,
     first_requests: Semaphore,
     polls: Semaphore,
+    tickets: Semaphore,
     pub(super) share: usize,
 }
 
@@ -36,10 +37,12 @@ pub(super) enum Pool {
     /// Later requests. They must not wait behind a burst of new waiters, because queue entries
     /// expire after 5 s.
     Polls,
+    /// Detaching and resuming.
+    Tickets,
 }
 
 /// Permission for a waiter to have a request in flight.
-pub(super) struct Permit<'a> {
+pub(crate) struct Permit<'a> {
     _slot: Option<SemaphorePermit<'a>>,
 }
 
@@ -51,6 +54,7 @@ impl Throttle {
             tries: LocalQueues::new(share),
             first_requests: Semaphore::new(share),
             polls: Semaphore::new(share),
+            tickets: Semaphore::new(share),
             share,
         }
     }
@@ -74,6 +78,7 @@ impl Throttle {
         let slots = match pool {
             Pool::FirstRequests => &self.first_requests,
             Pool::Polls => &self.polls,
+            Pool::Tickets => &self.tickets,
         };
         if let Ok(slot) = slots.try_acquire() {
             return Some(Permit { _slot: Some(slot) });

@@ -105,6 +105,8 @@ impl Lease {
         name: &str,
         keep_for: Duration,
     ) -> Result<Ticket, DetachError> {
+        let _permit = self.quorum().ticket_permit(key).await;
+
         // Renew first, so that the ticket can list as many nodes as possible.
         if self.gather_votes().await == Some(Ownership::Gone) {
             return Err(DetachError::Lost);

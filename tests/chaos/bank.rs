@@ -9,7 +9,7 @@ use fred::{
 };
 use futures::{FutureExt, future::LocalBoxFuture};
 use quorumlock::{
-    FencingToken,
+    FenceConnection, FencingToken,
     conformance::chaos::{
         Account, ClientId, Stored,
         workload::{ACCOUNTS, Accounts, Bank},
@@ -30,7 +30,9 @@ pub(crate) struct RedisBank {
     url: String,
     ledger: &'static str,
     reader: ClientId,
+    /// Carries the commands that bypass the fence.
     connection: OnceCell<Client>,
+    fenced: FenceConnection,
     fence: Fence,
     set_two: FencedScript,
 }
@@ -43,6 +45,7 @@ impl RedisBank {
             ledger,
             reader,
             connection: OnceCell::new(),
+            fenced: FenceConnection::new(url).unwrap(),
             fence: Fence::of(ledger),
             set_two: FencedScript::new("redis.call('MSET', KEYS[1], ARGV[1], KEYS[2], ARGV[2])"),
         }
@@ -93,13 +96,13 @@ impl RedisBank {
         let values = changes.each_ref().map(|(_, account)| encode(account));
         let keys = keys.each_ref().map(String::as_str);
         let values = values.each_ref().map(String::as_bytes);
-        stored(&self.fence.run(self.connection().await, &self.set_two, &keys, &values, token).await)
+        stored(&self.fence.run(&self.fenced, &self.set_two, &keys, &values, token).await)
     }
 }
 
 impl Bank for RedisBank {
     fn claim(&self, token: FencingToken) -> LocalBoxFuture<'_, Stored> {
-        async move { stored(&self.fence.claim(self.connection().await, token).await) }.boxed_local()
+        async move { stored(&self.fence.claim(&self.fenced, token).await) }.boxed_local()
     }
 
     fn read(&self) -> LocalBoxFuture<'_, Option<Accounts>> {

@@ -222,3 +222,20 @@ async fn request_that_arrives_after_its_connection_closed_runs_once() {
     wait_for("the late reply", || proxy.swallowed_bytes() > 0);
     workload.finish(cluster.servers()).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_names_go_straight_to_a_known_master() {
+    let cluster = three_masters();
+    let redis = connect(&cluster.url());
+    for name in 0..200 {
+        Fence::of(&name.to_string()).claim(&redis, TOKEN).await.unwrap();
+    }
+
+    let mut redirections = 0;
+    for server in cluster.servers() {
+        if let Some(count) = server.info("errorstats").get("errorstat_MOVED") {
+            redirections += count.trim_start_matches("count=").parse::<u32>().unwrap();
+        }
+    }
+    assert_eq!(redirections, 2, "one for each master but the first");
+}

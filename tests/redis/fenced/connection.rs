@@ -10,9 +10,17 @@ use quorumlock::{
     Credentials, FenceConnection, FencingToken,
     fenced::redis::{Fence, FencedScript, WriteError},
 };
-use tokio::runtime::Runtime;
+use tokio::{
+    runtime::Runtime,
+    time::{pause, resume},
+};
 
-use crate::support::{Server, acl::set_user, timing::LIMIT};
+use crate::support::{
+    Proxy, Server,
+    acl::set_user,
+    futures::eventually_async,
+    timing::{LIMIT, MS},
+};
 
 const TOKEN: FencingToken = FencingToken::new(1);
 
@@ -61,13 +69,11 @@ async fn denied_user_is_replaced_from_the_callback() {
 async fn error_of_a_script_keeps_its_text_and_the_connection() {
     let server = Server::start();
     let redis = FenceConnection::new(&server.url()).unwrap().timeout(LIMIT);
-    let script = FencedScript::new("return redis.error_reply('FUNDS too low')");
-    for _ in 0..2 {
-        let error = Fence::of("a").run(&redis, &script, &[], &[], TOKEN).await.unwrap_err();
-        assert!(
-            matches!(&error, WriteError::Redis(e) if e.details() == "FUNDS too low"),
-            "{error:?}"
-        );
+    let script = FencedScript::new("return redis.error_reply(ARGV[1])");
+    for text in ["FUNDS too low", "MOVED_OUT tenant", "ASKED for too much"] {
+        let error =
+            Fence::of("a").run(&redis, &script, &[], &[text.as_bytes()], TOKEN).await.unwrap_err();
+        assert!(matches!(&error, WriteError::Redis(e) if e.details() == text), "{error:?}");
     }
     assert_eq!(server.total_connections(), 1);
 }
@@ -80,4 +86,34 @@ fn connection_outlives_its_first_runtime() {
     for _ in 0..2 {
         Runtime::new().unwrap().block_on(claim(&redis)).unwrap();
     }
+}
+
+#[tokio::test]
+async fn documented_permissions_cause_no_denial() {
+    let permissions = "+evalsha +eval +type +get +set +hget +hset +info +client|id";
+    assert!(include_str!("../../../src/fenced/redis/mod.rs").contains(permissions));
+    let server = Server::start();
+    set_user(&server, "data", &format!("on >pw ~* {permissions}").split(' ').collect::<Vec<_>>());
+
+    let url = format!("redis://data:pw@{}", server.addr());
+    claim(&FenceConnection::new(&url).unwrap().timeout(LIMIT)).await.unwrap();
+    assert_eq!(server.command(&["ACL", "LOG"]).into_array(), []);
+}
+
+#[tokio::test]
+async fn short_timeout_does_not_replace_the_connection() {
+    let server = Server::start();
+    let proxy = Proxy::start(server.port());
+    let redis = FenceConnection::new(&proxy.url()).unwrap().timeout(MS(100));
+    while claim(&redis).await.is_err() {}
+    let before = server.calls("evalsha");
+
+    // A new connection could not finish its handshake, so only the first can carry these calls.
+    proxy.drop_replies();
+    pause();
+    for _ in 0..5 {
+        assert!(claim(&redis).await.unwrap_err().contains("timed out"));
+    }
+    resume();
+    eventually_async("all calls", LIMIT, || server.calls("evalsha") == before + 5).await;
 }

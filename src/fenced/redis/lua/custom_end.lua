@@ -2,7 +2,12 @@
 end)()
 if type(result) == 'table' and result['err'] then
   -- Clients resend a call after these errors, because the server sends them instead of running a script.
-  for _, refusal_start in ipairs({'^ASK ', '^MOVED', '^NOSCRIPT', '^TRYAGAIN Multiple keys'}) do
+  local refusals = {
+    '^ASK%s', '^MOVED%s', '^NOSCRIPT', '^TRYAGAIN%sMultiple%skeys',
+    -- fred also takes a longer word for a redirection, if exactly two others follow.
+    '^ASK%S*%s%S*%s%S*$', '^MOVED%S*%s%S*%s%S*$',
+  }
+  for _, refusal_start in ipairs(refusals) do
     if string.find(tostring(result['err']), refusal_start) then
       return {err = string.format('ERR %s', result['err'])}
     end

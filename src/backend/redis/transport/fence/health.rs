@@ -1,4 +1,4 @@
-//! Decides whether a connection can serve another call. A call is identified by its deadline.
+//! Decides whether a connection can serve another call. A call is identified by the deadline for its reply.
 
 use std::collections::BTreeSet;
 

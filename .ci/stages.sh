@@ -124,7 +124,7 @@ stage_sqlx() {
 
     step cargo update sqlx --precise "${version##*@}" --ignore-rust-version
     step bash tests/run --no-fail-fast --test stores --test conformance --test postgres \
-        -E 'binary(stores) | test(mysql) | test(sqlx_checks::) | test(pool_settings::)'
+        -E 'binary(stores) | test(mysql) | test(sqlx_checks::) | test(beginning::) | test(pool_settings::)'
 }
 
 # The other stages use the system's servers, which can be years older than those of users.

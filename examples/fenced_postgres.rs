@@ -11,9 +11,9 @@
 use std::{env, error::Error, time::Duration};
 
 use quorumlock::{
-    FencedGuard, FencingToken, LockOptions, Locker,
+    FencedGuard, LockOptions, Locker,
     fenced::postgres::{
-        CheckError, MIGRATION, check,
+        MIGRATION, begin,
         tokio_postgres::{self, Client, NoTls, Transaction},
     },
 };
@@ -27,7 +27,8 @@ const ACCOUNTS: &str = "
     DROP TABLE IF EXISTS example_accounts;
     CREATE TABLE example_accounts (name text PRIMARY KEY, balance bigint NOT NULL);
     INSERT INTO example_accounts VALUES ('alice', 100), ('bob', 0);";
-/// Longer than any pause between the statements of a healthy transaction, and at most the TTL.
+const FENCE: &str = "example:bank";
+/// Shortens the wait for the paused client, which `begin` limits to 10 s.
 const LIMIT_IDLE_TIME: &str = "SET LOCAL idle_in_transaction_session_timeout = '2s'";
 
 #[tokio::main]
@@ -37,7 +38,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     first_db.batch_execute(MIGRATION).await?;
     first_db.batch_execute(ACCOUNTS).await?;
     // Each run starts new lock servers, so discard the token stored by the previous run.
-    first_db.execute("DELETE FROM quorumlock_fence WHERE resource = 'example:bank'", &[]).await?;
+    first_db.execute("DELETE FROM quorumlock_fence WHERE resource = $1", &[&FENCE]).await?;
 
     let mut masters = Masters::start(3)?;
     println!("Servers: {}\n", masters.description());
@@ -45,12 +46,13 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let second = connect(&masters).await?;
 
     let early = acquire("Client 1", &first).await?;
-    let paused = begin(&mut first_db, early.token()).await?;
+    let paused = begin(&mut first_db, FENCE, early.token()).await?;
+    paused.batch_execute(LIMIT_IDLE_TIME).await?;
     let early_balance = balance_of_alice(&paused).await?;
     println!("Client 1 reads Alice's balance of {early_balance}, then pauses.");
 
     let late = acquire("Client 2", &second).await?;
-    let transaction = begin(&mut second_db, late.token()).await?;
+    let transaction = begin(&mut second_db, FENCE, late.token()).await?;
     let balance = balance_of_alice(&transaction).await?;
     transfer(transaction, balance, 70).await?;
     println!("Client 2 reads a balance of {balance}, and transfers 70 from Alice to Bob.");
@@ -61,7 +63,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
         Err(error) => println!("PostgreSQL has ended its transaction: {error}"),
         Ok(()) => return Err("the stale transfer was accepted".into()),
     }
-    match begin(&mut open_database().await?, early.token()).await {
+    match begin(&mut open_database().await?, FENCE, early.token()).await {
         Err(error) if error.is_stale() => println!("A new transaction is rejected: {error}"),
         Err(error) => return Err(error.into()),
         Ok(_) => return Err("the stale token was accepted".into()),
@@ -77,14 +79,6 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     }
     acquire("Client 1", &first).await?.release().await?;
     Ok(())
-}
-
-/// Starts a transaction. One check, before any read, protects both its reads and its writes.
-async fn begin(db: &mut Client, token: FencingToken) -> Result<Transaction<'_>, CheckError> {
-    let transaction = db.transaction().await?;
-    transaction.batch_execute(LIMIT_IDLE_TIME).await?;
-    check(&transaction, "example:bank", token).await?;
-    Ok(transaction)
 }
 
 async fn balance_of_alice(transaction: &Transaction<'_>) -> Result<i64, tokio_postgres::Error> {

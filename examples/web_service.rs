@@ -36,7 +36,7 @@ use axum::{
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use quorumlock::{
     FencedGuard, FencingToken, LockOptions, Locker, RunError, Schedule,
-    fenced::sqlx::{CheckError, MIGRATION, check},
+    fenced::sqlx::{CheckError, MIGRATION, begin},
 };
 use sqlx::{PgConnection, PgPool, postgres::PgConnectOptions};
 use tokio::{
@@ -158,7 +158,7 @@ async fn serve(
 
 async fn open_database(url: &str) -> sqlx::Result<PgPool> {
     // A replica that pauses inside a transaction keeps its row locks, including the one on the
-    // fence. Without this timeout, it would block the next holder until it resumes.
+    // fence. `begin` limits that to 10 s, which would outlast this service's short TTL.
     let options = url
         .parse::<PgConnectOptions>()?
         .options([("idle_in_transaction_session_timeout", TTL.as_millis())]);
@@ -237,10 +237,9 @@ async fn transfer(State(app): State<App>, Json(transfer): Json<Transfer>) -> Res
 async fn apply(pool: &PgPool, transfer: Transfer, token: FencingToken) -> Result<(), AppError> {
     let Transfer { id, from, to, amount } = transfer;
     let amount: i64 = amount.into();
-    let mut transaction = pool.begin().await?;
     // Check the token before reading. This waits for any commit that an earlier holder still has in
     // flight, and fails if a later holder has already written.
-    check(&mut transaction, "ledger", token).await?;
+    let mut transaction = begin(pool, "ledger", token).await?;
 
     let previous: Option<(i64, i64, i64)> =
         sqlx::query_as("SELECT payer, payee, amount FROM transfers WHERE id = $1")
@@ -316,9 +315,8 @@ async fn relay_outbox(locker: Locker, pool: PgPool, stop: CancellationToken) -> 
 async fn send_receipt(pool: &PgPool, token: FencingToken) -> Result<bool, CheckError> {
     const TAKE: &str =
         "DELETE FROM outbox WHERE transfer = (SELECT min(transfer) FROM outbox) RETURNING transfer";
-    let mut transaction = pool.begin().await?;
     // Tokens of different locks are not comparable, so each lock has its own fence.
-    check(&mut transaction, "outbox", token).await?;
+    let mut transaction = begin(pool, "outbox", token).await?;
     let transfer: Option<i64> = sqlx::query_scalar(TAKE).fetch_optional(&mut *transaction).await?;
 
     // Delivery is at least once: after a crash before the commit, the next leader resends it.
@@ -332,16 +330,16 @@ async fn send_receipt(pool: &PgPool, token: FencingToken) -> Result<bool, CheckE
 async fn schedule_audits(locker: Locker, pool: PgPool, stop: CancellationToken) -> Outcome {
     let locker = locker.with_options(LockOptions::new().max_hold(MAX_STEP));
     let schedule = Schedule::every(AUDIT_PERIOD);
-    let job = async |_: &FencedGuard, at| audit(&pool, at).await;
+    let job = async |guard: &FencedGuard, at| audit(&pool, at, guard.token()).await;
     Ok(locker.schedule_until("audit", schedule, stop.cancelled(), job).await?)
 }
 
 /// The scheduled job. It only records the total, so an extra run is harmless.
-async fn audit(pool: &PgPool, scheduled: SystemTime) -> Outcome {
+async fn audit(pool: &PgPool, scheduled: SystemTime, token: FencingToken) -> Outcome {
     const RECORD: &str = "INSERT INTO audits SELECT to_timestamp($1), sum(balance) FROM accounts
         ON CONFLICT DO NOTHING";
     let seconds = scheduled.duration_since(UNIX_EPOCH)?.as_secs_f64();
-    let mut transaction = pool.begin().await?;
+    let mut transaction = begin(pool, "audit", token).await?;
     sqlx::query(RECORD).bind(seconds).execute(&mut *transaction).await?;
     Ok(transaction.commit().await?)
 }

@@ -5,7 +5,7 @@
 //!
 //! **Present the token before you read, and again when you write.** A resource accepts an expired
 //! holder's write until the next holder presents its token. If that happens only with its write, it
-//! can overwrite an update that it has not read. In an SQL transaction, one `check` at its start does both.
+//! can overwrite an update that it has not read. In an SQL transaction, `begin`, or one `check` at its start, does both.
 //!
 //! Each resource stores the greatest token it has seen, called its *fence*, and rejects smaller
 //! tokens. It accepts an equal token, so that a holder can write more than once. These helpers work
@@ -34,6 +34,8 @@ pub mod postgres;
 pub mod sqlx;
 #[cfg(any(feature = "postgres", feature = "sqlx", feature = "mysql", feature = "sqlite"))]
 mod sql_rules;
+#[cfg(any(feature = "postgres", feature = "sqlx", feature = "mysql", feature = "sqlite"))]
+mod slow_check;
 
 use crate::types::FencingToken;
 

@@ -1,6 +1,6 @@
 //! Checks fencing tokens inside PostgreSQL transactions.
 //!
-//! Call [`check`] first in each transaction, before any read. The [guide](crate::guide#fencing-writes) has an example.
+//! Start each transaction with [`begin`]. The [guide](crate::guide#fencing-writes) has an example.
 //!
 //! [`MIGRATION`] creates a table with one row per resource. [`check`] locks that row until the
 //! transaction ends, so a concurrent writer blocks in its own check and then sees the committed
@@ -12,13 +12,40 @@
 pub use tokio_postgres;
 
 use futures::FutureExt;
-use tokio_postgres::{Transaction, types::Type};
+use tokio_postgres::{Client, Transaction, types::Type};
 
 pub use super::sql::{CHECK, MIGRATION};
-use super::{StaleToken, sql_rules};
+use super::{
+    StaleToken,
+    slow_check::warn_if_slow,
+    sql::{IDLE_REMEDY, LIMIT_IDLE_TIME},
+    sql_rules,
+};
 use crate::types::FencingToken;
 
+#[doc = include_str!("begin.md")]
+///
+/// # Cancel safety
+///
+/// If cancelled, the transaction is rolled back once its current statement ends.
+///
+/// # Examples
+///
+/// The [guide](crate::guide#fencing-writes) has a withdrawal.
+pub async fn begin<'c>(
+    client: &'c mut Client,
+    resource: &str,
+    token: FencingToken,
+) -> Result<Transaction<'c>, CheckError> {
+    let transaction = client.transaction().boxed().await?;
+    transaction.batch_execute(LIMIT_IDLE_TIME).boxed().await?;
+    check(&transaction, resource, token).await?;
+    Ok(transaction)
+}
+
 /// Checks a fencing token and raises the resource's fence to it.
+///
+/// Prefer [`begin`], and use this for a further resource or another isolation level.
 ///
 /// On success, smaller tokens are blocked until the transaction ends, and permanently rejected if
 /// it commits. The check takes one round trip. To use it safely:
@@ -27,10 +54,9 @@ use crate::types::FencingToken;
 /// - Write in the same transaction. If you call it within a savepoint, write within that savepoint.
 /// - Roll the transaction back on any error.
 ///
-/// The call blocks while another open transaction has checked the same resource. Set PostgreSQL's
-/// `idle_in_transaction_session_timeout` before it, as the [guide](crate::guide#fencing-writes) does, so
-/// that a paused holder cannot block the next one indefinitely. A session is not idle while the server
-/// sends it a result, so also set `tcp_user_timeout` if you read more than the socket's buffers hold.
+/// The call blocks while another open transaction has checked the same resource, and logs a warning
+/// after 10 s. Without `begin`, set PostgreSQL's `idle_in_transaction_session_timeout` before it, so
+/// that a paused holder cannot block the next one indefinitely.
 ///
 /// All isolation levels are supported. At `REPEATABLE READ` and `SERIALIZABLE`, the check fails
 /// with a [retryable](CheckError::is_retryable) error, regardless of the token, if another
@@ -56,15 +82,15 @@ pub async fn check(
     token: FencingToken,
 ) -> Result<(), CheckError> {
     let presented = sql_rules::parameter(token).ok_or(CheckError::TooLarge { presented: token })?;
-    let rows = transaction
-        .query_typed(CHECK, &[(&resource, Type::TEXT), (&presented, Type::INT8)])
-        .boxed()
-        .await?;
+    let query = async {
+        transaction.query_typed(CHECK, &[(&resource, Type::TEXT), (&presented, Type::INT8)]).await
+    };
+    let rows = warn_if_slow(resource, IDLE_REMEDY, query).boxed().await?;
     let row = rows.first().ok_or(CheckError::NotRecorded)?;
     Ok(sql_rules::compare(token, row.try_get(0)?)?)
 }
 
-/// The error returned by [`check`]. Always roll back the transaction after it.
+/// The error returned by [`begin`] and [`check`]. Always roll back the transaction after it.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CheckError {
@@ -82,8 +108,12 @@ pub enum CheckError {
     #[error("the fencing token was not recorded; check the fence table for triggers or rules")]
     NotRecorded,
     /// The statement failed.
-    #[error("the fencing token could not be checked")]
+    #[error("the fencing token could not be checked{}", advice(.0))]
     Database(#[from] tokio_postgres::Error),
+}
+
+fn advice(error: &tokio_postgres::Error) -> &'static str {
+    error.as_db_error().map_or("", |error| sql_rules::advice(error.code().code(), error.message()))
 }
 
 impl CheckError {

@@ -32,3 +32,16 @@ ON CONFLICT (resource) DO UPDATE SET fence = CASE
     ELSE concat('stale fencing token ', EXCLUDED.fence, ': the resource has seen ', known.fence)::bigint
 END;
 ";
+
+/// Limits the transaction's idle time to the default TTL, unless the session has a stricter limit.
+///
+/// The text is constant, because sqlx 0.8 and 0.9 have no common way to execute a formatted string.
+#[cfg(any(feature = "postgres", feature = "sqlx"))]
+pub(super) const LIMIT_IDLE_TIME: &str = "\
+SELECT set_config('idle_in_transaction_session_timeout', '10s', true)
+WHERE current_setting('idle_in_transaction_session_timeout')::interval NOT BETWEEN '1ms' AND '10s'";
+
+/// The advice for a check that is blocked.
+#[cfg(any(feature = "postgres", feature = "sqlx"))]
+pub(super) const IDLE_REMEDY: &str =
+    "start every fenced transaction with `begin`, or set idle_in_transaction_session_timeout";

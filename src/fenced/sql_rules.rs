@@ -23,3 +23,15 @@ pub(super) fn compare(presented: FencingToken, fence: i64) -> Result<(), StaleTo
 pub(super) fn is_retryable(state: &str) -> bool {
     matches!(state, "40001" | "40P01")
 }
+
+/// Returns the end of the message for a statement that failed with this SQLSTATE and text.
+pub(super) fn advice(state: &str, message: &str) -> &'static str {
+    // PostgreSQL, MySQL, and SQLite, which has no code for it.
+    let lacks_table = matches!(state, "42P01" | "42S02") || message.starts_with("no such table");
+    if lacks_table && message.contains("quorumlock_fence") {
+        ", because the table quorumlock_fence does not exist; add the SQL text `MIGRATION`, from the \
+         same module as `check`, to your migrations"
+    } else {
+        ""
+    }
+}

@@ -19,6 +19,8 @@ mod example;
 mod backend;
 #[cfg(feature = "sqlx")]
 mod sqlx_checks;
+#[cfg(feature = "sqlx")]
+mod beginning;
 #[cfg(all(feature = "metrics", feature = "sqlx"))]
 mod web_service;
 

@@ -23,8 +23,13 @@ pub enum CheckError {
     #[error("the fencing token was not recorded; check the fence table for triggers or rules")]
     NotRecorded,
     /// The statement failed.
-    #[error("the fencing token could not be checked")]
+    #[error("the fencing token could not be checked{}", advice(.0))]
     Database(#[from] sqlx::Error),
+}
+
+fn advice(error: &sqlx::Error) -> &'static str {
+    let sqlx::Error::Database(error) = error else { return "" };
+    sql_rules::advice(&error.code().unwrap_or_default(), error.message())
 }
 
 impl CheckError {

@@ -1,7 +1,7 @@
 //! Checks fencing tokens inside sqlx transactions, with sqlx 0.8 or 0.9.
 //!
-//! `check` and `MIGRATION` are for PostgreSQL, and require the `sqlx` feature. The modules `mysql`
-//! and `sqlite` have the same items, and require the features of those names.
+//! Start each transaction with `begin`. This module's items are for PostgreSQL, and require the `sqlx`
+//! feature. The modules `mysql` and `sqlite` require the features of those names. SQLite needs only `check`.
 //!
 //! `MIGRATION` creates a table with one row per resource. `check` locks that row until the
 //! transaction ends, so a concurrent writer blocks in its own check and then sees the committed
@@ -14,6 +14,8 @@
 //! `cargo update sqlx@0.9 --precise 0.8.6`.
 
 mod error;
+#[cfg(any(feature = "sqlx", feature = "mysql"))]
+mod open;
 #[cfg(feature = "sqlx")]
 mod postgres;
 #[cfg(feature = "mysql")]
@@ -26,7 +28,7 @@ pub mod sqlite;
 pub use self::error::CheckError;
 #[cfg(feature = "sqlx")]
 #[cfg_attr(docsrs, doc(cfg(feature = "sqlx")))]
-pub use self::postgres::check;
+pub use self::postgres::{begin, check};
 #[cfg(feature = "sqlx")]
 #[cfg_attr(docsrs, doc(cfg(feature = "sqlx")))]
 pub use super::sql::{CHECK, MIGRATION};

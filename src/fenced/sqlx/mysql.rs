@@ -1,10 +1,16 @@
 //! Checks fencing tokens inside MySQL transactions.
 
 use futures::FutureExt;
-use sqlx::{MySql, MySqlConnection, Transaction};
+use sqlx::{MySql, MySqlConnection, MySqlPool, Transaction};
 
-use super::error::CheckError;
-use crate::{fenced::sql_rules, types::FencingToken};
+use super::{
+    error::CheckError,
+    open::{open, run_to_end},
+};
+use crate::{
+    fenced::{slow_check::warn_if_slow, sql_rules},
+    types::FencingToken,
+};
 
 /// The SQL that creates the `quorumlock_fence` table. Add it to your database migrations.
 pub const MIGRATION: &str = "\
@@ -14,28 +20,85 @@ CREATE TABLE IF NOT EXISTS quorumlock_fence (
 ) ENGINE = InnoDB ROW_FORMAT = DYNAMIC;
 ";
 
+const IDLE_REMEDY: &str = "set idle_transaction_timeout on MariaDB, or wait_timeout on MySQL";
+
 const RAISE: &str = "
     INSERT INTO quorumlock_fence (resource, fence) VALUES (?, ?)
     ON DUPLICATE KEY UPDATE fence = GREATEST(fence, ?)";
 /// A plain read would return the transaction's snapshot.
 const READ: &str = "SELECT fence FROM quorumlock_fence WHERE resource = ? FOR UPDATE";
 
+/// Starts a transaction and [checks](check) a fencing token in it, so that its reads see everything
+/// that earlier holders committed. Check any further resource before you read.
+///
+/// **A holder that is paused inside the transaction blocks the next one**, and these servers can only
+/// limit the idle time of a whole session. On MariaDB, run `SET SESSION idle_transaction_timeout = 10`,
+/// in seconds, in the pool's `after_connect`. On MySQL, `SET SESSION wait_timeout = 10` has the same
+/// effect, but also closes connections that are idle outside a transaction, so use a separate pool.
+///
+/// # Errors
+///
+/// The same as for [`check`]. The transaction is rolled back.
+///
+/// # Cancel safety
+///
+/// If cancelled, the transaction is rolled back before the pool reuses its connection. That needs a
+/// tokio runtime. A check that a paused holder blocks keeps its connection until that holder's idle
+/// limit, or for `innodb_lock_wait_timeout`, which is 50 s by default.
+///
+/// # Examples
+///
+/// ```no_run
+/// use quorumlock::{
+///     FencingToken,
+///     fenced::sqlx::{CheckError, mysql::begin},
+/// };
+///
+/// async fn withdraw(pool: &sqlx::MySqlPool, amount: i64, token: FencingToken) -> Result<bool, CheckError> {
+///     let mut tx = begin(pool, "account:7", token).await?;
+///     let read = sqlx::query_scalar("SELECT balance FROM accounts WHERE id = 7");
+///     let balance: i64 = read.fetch_one(&mut *tx).await?;
+///     if balance < amount {
+///         return Ok(false);
+///     }
+///     let write = sqlx::query("UPDATE accounts SET balance = ? WHERE id = 7");
+///     write.bind(balance - amount).execute(&mut *tx).await?;
+///     tx.commit().await?;
+///     Ok(true)
+/// }
+/// ```
+pub async fn begin(
+    pool: &MySqlPool,
+    resource: &str,
+    token: FencingToken,
+) -> Result<Transaction<'static, MySql>, CheckError> {
+    let transaction = open(pool).boxed().await?;
+    let resource = resource.to_owned();
+    // sqlx 0.8 can hang a connection that is cancelled while it prepares a statement.
+    let checking = async move { check(transaction, &resource, token).await }.boxed();
+    run_to_end(checking).boxed().await
+}
+
 /// Checks a fencing token, raises the resource's fence to it, and returns the transaction.
 ///
-/// Call this first in the transaction, before you read, and write in the returned transaction.
+/// Prefer [`begin`], and use this for a further resource or another isolation level. Otherwise, limit
+/// the idle time as described there, and avoid these two ways to lose updates without an error:
+///
+/// - **An earlier read of any table fixes the transaction's snapshot**, so reads after the check miss
+///   what the previous holder has committed since. Call this first, or use `READ COMMITTED`.
+/// - **If sqlx's own `Pool::begin` is cancelled**, as by a lost lock, its connection can return to the
+///   pool inside the transaction. Call that in a spawned task.
+///
+/// Write in the returned transaction.
 /// Smaller tokens are blocked until it ends, and permanently rejected if it commits.
 ///
 /// MySQL cannot mark a transaction as failed, so this function takes the transaction and rolls it
 /// back on any error. A stale holder therefore cannot write, even if it ignores the error.
 ///
 /// The call blocks while another open transaction has checked the same resource, which can be up to
-/// 2,048 bytes long. The protected tables must be transactional. If the database loses a commit, for
+/// 2,048 bytes long, and logs a warning after 10 s.
+/// The protected tables must be transactional. If the database loses a commit, for
 /// example in a failover to an asynchronous replica, it also loses the raised fence.
-///
-/// A holder that is paused inside its transaction blocks the next one. To limit that on MariaDB, run
-/// `SET SESSION idle_transaction_timeout = 5`, in seconds, on each connection. MySQL has no such limit for
-/// transactions. `SET SESSION wait_timeout = 5` has the same effect, but also closes connections that
-/// are idle outside a transaction, so use a separate pool.
 ///
 /// # Errors
 ///
@@ -49,34 +112,13 @@ const READ: &str = "SELECT fence FROM quorumlock_fence WHERE resource = ? FOR UP
 /// If cancelled, the transaction is rolled back when its connection is used again or returns to its pool.
 /// As with any query in a transaction, sqlx 0.8 can hang the connection if it is cancelled while it prepares a
 /// statement, which is during a connection's first check. Prefer `innodb_lock_wait_timeout` to a client-side timeout.
-///
-/// # Examples
-///
-/// ```no_run
-/// use quorumlock::{
-///     FencingToken,
-///     fenced::sqlx::{CheckError, mysql::check},
-/// };
-///
-/// async fn withdraw(pool: &sqlx::MySqlPool, amount: i64, token: FencingToken) -> Result<bool, CheckError> {
-///     let mut tx = check(pool.begin().await?, "account:7", token).await?;
-///     let read = sqlx::query_scalar("SELECT balance FROM accounts WHERE id = 7");
-///     let balance: i64 = read.fetch_one(&mut *tx).await?;
-///     if balance < amount {
-///         return Ok(false);
-///     }
-///     let write = sqlx::query("UPDATE accounts SET balance = ? WHERE id = 7");
-///     write.bind(balance - amount).execute(&mut *tx).await?;
-///     tx.commit().await?;
-///     Ok(true)
-/// }
-/// ```
 pub async fn check<'c>(
     mut transaction: Transaction<'c, MySql>,
     resource: &str,
     token: FencingToken,
 ) -> Result<Transaction<'c, MySql>, CheckError> {
-    let Err(error) = raise_fence(&mut transaction, resource, token).boxed().await else {
+    let raise = raise_fence(&mut transaction, resource, token);
+    let Err(error) = warn_if_slow(resource, IDLE_REMEDY, raise).boxed().await else {
         return Ok(transaction);
     };
     // Dropping the transaction would keep its lock until the connection is used again.

@@ -1,18 +1,65 @@
 //! The check for PostgreSQL.
 
 use futures::FutureExt;
-use sqlx::{PgConnection, Postgres, Transaction};
+use sqlx::{Executor, PgConnection, PgPool, Postgres, Transaction};
 
-use super::error::CheckError;
+use super::{error::CheckError, open::open};
 use crate::{
-    fenced::{sql::CHECK, sql_rules},
+    fenced::{
+        slow_check::warn_if_slow,
+        sql::{CHECK, IDLE_REMEDY, LIMIT_IDLE_TIME},
+        sql_rules,
+    },
     types::FencingToken,
 };
 
 /// Always fails, which makes PostgreSQL abort the transaction.
 const ABORT: &str = "DO $$ BEGIN RAISE 'quorumlock: the fencing token was rejected'; END $$";
 
+#[doc = include_str!("../begin.md")]
+///
+/// # Cancel safety
+///
+/// If cancelled, the transaction is rolled back before the pool reuses its connection. That needs a
+/// tokio runtime. The connection stays busy until its current statement ends.
+///
+/// # Examples
+///
+/// ```no_run
+/// use quorumlock::{
+///     FencingToken,
+///     fenced::sqlx::{CheckError, begin},
+/// };
+///
+/// async fn withdraw(pool: &sqlx::PgPool, amount: i64, token: FencingToken) -> Result<bool, CheckError> {
+///     let mut tx = begin(pool, "account:7", token).await?;
+///     let read = sqlx::query_scalar("SELECT balance FROM accounts WHERE id = 7");
+///     let balance: i64 = read.fetch_one(&mut *tx).await?;
+///     if balance < amount {
+///         return Ok(false);
+///     }
+///     let write = sqlx::query("UPDATE accounts SET balance = $1 WHERE id = 7");
+///     write.bind(balance - amount).execute(&mut *tx).await?;
+///     tx.commit().await?;
+///     Ok(true)
+/// }
+/// ```
+pub async fn begin(
+    pool: &PgPool,
+    resource: &str,
+    token: FencingToken,
+) -> Result<Transaction<'static, Postgres>, CheckError> {
+    let mut transaction = open(pool).boxed().await?;
+    transaction.execute(LIMIT_IDLE_TIME).await?;
+    check(&mut transaction, resource, token).await?;
+    Ok(transaction)
+}
+
 /// Checks a fencing token and raises the resource's fence to it.
+///
+/// Prefer [`begin`], and use this for a further resource or another isolation level. **If sqlx's own
+/// `Pool::begin` is cancelled, as by a lost lock, later writes on its connection can be lost**, so call
+/// that in a spawned task.
 ///
 /// On success, smaller tokens are blocked until the transaction ends, and permanently rejected if
 /// it commits. Call this first in the transaction, before you read, and write in the same
@@ -21,9 +68,9 @@ const ABORT: &str = "DO $$ BEGIN RAISE 'quorumlock: the fencing token was reject
 /// **A rejected token aborts the transaction or savepoint**, so a stale holder cannot write even if
 /// it ignores the error. Later statements fail, and PostgreSQL treats a `COMMIT` as a `ROLLBACK`.
 ///
-/// The call blocks while another open transaction has checked the same resource. Set PostgreSQL's
-/// `idle_in_transaction_session_timeout` so that a paused holder cannot block the next one
-/// indefinitely.
+/// The call blocks while another open transaction has checked the same resource, and logs a warning
+/// after 10 s. Without `begin`, set PostgreSQL's `idle_in_transaction_session_timeout` before it, so
+/// that a paused holder cannot block the next one indefinitely.
 ///
 /// At `REPEATABLE READ` and `SERIALIZABLE`, the check fails with a
 /// [retryable](CheckError::is_retryable) error, regardless of the token, if another transaction has
@@ -42,37 +89,13 @@ const ABORT: &str = "DO $$ BEGIN RAISE 'quorumlock: the fencing token was reject
 /// # Cancel safety
 ///
 /// If cancelled, the check may or may not have run. Roll back the transaction.
-///
-/// # Examples
-///
-/// ```no_run
-/// use quorumlock::{
-///     FencingToken,
-///     fenced::sqlx::{CheckError, check},
-/// };
-///
-/// async fn withdraw(pool: &sqlx::PgPool, amount: i64, token: FencingToken) -> Result<bool, CheckError> {
-///     let mut tx = pool.begin().await?;
-///     sqlx::query("SET LOCAL idle_in_transaction_session_timeout = '5s'").execute(&mut *tx).await?;
-///     check(&mut tx, "account:7", token).await?;
-///
-///     let read = sqlx::query_scalar("SELECT balance FROM accounts WHERE id = 7");
-///     let balance: i64 = read.fetch_one(&mut *tx).await?;
-///     if balance < amount {
-///         return Ok(false);
-///     }
-///     let write = sqlx::query("UPDATE accounts SET balance = $1 WHERE id = 7");
-///     write.bind(balance - amount).execute(&mut *tx).await?;
-///     tx.commit().await?;
-///     Ok(true)
-/// }
-/// ```
 pub async fn check(
     transaction: &mut Transaction<'_, Postgres>,
     resource: &str,
     token: FencingToken,
 ) -> Result<(), CheckError> {
-    let checked = raise_fence(transaction, resource, token).boxed().await;
+    let raise = raise_fence(transaction, resource, token);
+    let checked = warn_if_slow(resource, IDLE_REMEDY, raise).boxed().await;
     if checked.is_err() {
         sqlx::query(ABORT).execute(&mut **transaction).boxed().await.ok();
     }

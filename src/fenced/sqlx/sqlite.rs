@@ -4,7 +4,10 @@ use futures::FutureExt;
 use sqlx::{Sqlite, SqliteConnection, Transaction};
 
 use super::error::CheckError;
-use crate::{fenced::sql_rules, types::FencingToken};
+use crate::{
+    fenced::{slow_check::warn_if_slow, sql_rules},
+    types::FencingToken,
+};
 
 /// The SQL that creates the `quorumlock_fence` table. Add it to your database migrations.
 pub const MIGRATION: &str = "\
@@ -13,6 +16,8 @@ CREATE TABLE IF NOT EXISTS quorumlock_fence (
     fence INTEGER NOT NULL
 );
 ";
+
+const IDLE_REMEDY: &str = "SQLite has no idle limit, so that process must resume or exit";
 
 const RAISE: &str = "
     INSERT INTO quorumlock_fence (resource, fence) VALUES (?, ?)
@@ -68,7 +73,8 @@ pub async fn check<'c>(
     resource: &str,
     token: FencingToken,
 ) -> Result<Transaction<'c, Sqlite>, CheckError> {
-    let Err(error) = raise_fence(&mut transaction, resource, token).boxed().await else {
+    let raise = raise_fence(&mut transaction, resource, token);
+    let Err(error) = warn_if_slow(resource, IDLE_REMEDY, raise).boxed().await else {
         return Ok(transaction);
     };
     // Dropping the transaction would keep its lock until the connection is used again.

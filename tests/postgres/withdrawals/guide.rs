@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use quorumlock::{
     FencedGuard, LockOptions, Locker, RunError,
-    fenced::postgres::{CheckError, check, tokio_postgres::{self, Client}},
+    fenced::postgres::{CheckError, begin, tokio_postgres::{self, Client}},
 };
 
 #[derive(Debug, thiserror::Error)]
@@ -22,10 +22,7 @@ async fn pay(locker: &Locker, db: &mut Client) -> Result<bool, PayError> {
 }
 
 async fn withdraw(guard: &FencedGuard, db: &mut Client, amount: i64) -> Result<bool, PayError> {
-    let tx = db.transaction().await?;
-    tx.batch_execute("SET LOCAL idle_in_transaction_session_timeout = '5s'").await?;
-    check(&tx, "account:7", guard.token()).await?;
-
+    let tx = begin(db, "account:7", guard.token()).await?;
     let row = tx.query_one("SELECT balance FROM accounts WHERE id = 7", &[]).await?;
     let balance: i64 = row.get(0);
     if balance < amount {

@@ -5,6 +5,7 @@ mod with_sqlx;
 
 use std::future::pending;
 
+use quorumlock::fenced::postgres::check;
 use tokio::sync::{Mutex, Notify};
 use tokio_postgres::NoTls;
 

@@ -1,13 +1,10 @@
 use quorumlock::{
     FencingToken,
-    fenced::sqlx::{CheckError, check},
+    fenced::sqlx::{CheckError, begin},
 };
 
 async fn withdraw(pool: &sqlx::PgPool, amount: i64, token: FencingToken) -> Result<bool, CheckError> {
-    let mut tx = pool.begin().await?;
-    sqlx::query("SET LOCAL idle_in_transaction_session_timeout = '5s'").execute(&mut *tx).await?;
-    check(&mut tx, "account:7", token).await?;
-
+    let mut tx = begin(pool, "account:7", token).await?;
     let read = sqlx::query_scalar("SELECT balance FROM accounts WHERE id = 7");
     let balance: i64 = read.fetch_one(&mut *tx).await?;
     if balance < amount {

@@ -1,4 +1,4 @@
-//! The withdrawal in the documentation of `fenced::sqlx::check`.
+//! The withdrawal in the documentation of `fenced::sqlx::begin`.
 
 use sqlx::postgres::PgPoolOptions;
 

@@ -1,5 +1,7 @@
 //! The withdrawals in the documentation of `fenced::sqlx::mysql` and `fenced::sqlx::sqlite`.
 
+mod beginning;
+
 use futures::future::join_all;
 
 use crate::support::{manual::assert_documented, mysql::MySql};

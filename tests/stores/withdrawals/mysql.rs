@@ -1,10 +1,10 @@
 use quorumlock::{
     FencingToken,
-    fenced::sqlx::{CheckError, mysql::check},
+    fenced::sqlx::{CheckError, mysql::begin},
 };
 
 async fn withdraw(pool: &sqlx::MySqlPool, amount: i64, token: FencingToken) -> Result<bool, CheckError> {
-    let mut tx = check(pool.begin().await?, "account:7", token).await?;
+    let mut tx = begin(pool, "account:7", token).await?;
     let read = sqlx::query_scalar("SELECT balance FROM accounts WHERE id = 7");
     let balance: i64 = read.fetch_one(&mut *tx).await?;
     if balance < amount {

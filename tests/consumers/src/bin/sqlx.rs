@@ -5,7 +5,7 @@ use std::{env, error::Error};
 
 use quorumlock::{
     FencingToken,
-    fenced::sqlx::{CheckError, MIGRATION, check},
+    fenced::sqlx::{CheckError, MIGRATION, begin, check},
 };
 use sqlx::{PgPool, PgTransaction};
 
@@ -17,7 +17,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 }
 
 async fn write(pool: PgPool, token: FencingToken) -> Result<(), CheckError> {
-    let mut transaction: PgTransaction<'_> = pool.begin().await?;
+    let mut transaction: PgTransaction<'_> = begin(&pool, "first", token).await?;
     check(&mut transaction, "consumer", token).await?;
     Ok(transaction.commit().await?)
 }

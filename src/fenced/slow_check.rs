@@ -1,0 +1,28 @@
+//! Reports an SQL check that another transaction blocks.
+
+use std::{pin::pin, time::Duration};
+
+use futures::future::{Either, select};
+use futures_timer::Delay;
+
+const WARN_AFTER: Duration = Duration::from_secs(10);
+
+/// Awaits `check`, and warns once if it is slow. `remedy` says how the database ends an idle transaction.
+pub(super) async fn warn_if_slow<T>(
+    resource: &str,
+    remedy: &str,
+    check: impl Future<Output = T>,
+) -> T {
+    // The caller's runtime need not have tokio's timers.
+    match select(pin!(check), Delay::new(WARN_AFTER)).await {
+        Either::Left((result, _)) => result,
+        Either::Right(((), check)) => {
+            tracing::warn!(
+                resource,
+                "the fencing check has waited for {WARN_AFTER:?}, probably for the open transaction of an \
+                 earlier holder that is paused or stuck; {remedy}"
+            );
+            check.await
+        }
+    }
+}

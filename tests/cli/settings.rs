@@ -118,3 +118,18 @@ fn setting_below_named_nodes_is_refused() {
     let output = configured(&config, "", &["run", "-n", "job", "true"], 64);
     assert!(output.contains("line 5, key `key_prefix`: this is a top-level setting"), "{output}");
 }
+
+#[test]
+fn max_ttl_caps_the_default_ttl_but_not_an_explicit_one() {
+    let server = Server::start();
+    for command in ["run", "lead"] {
+        configured("max_ttl = '9s'", &server.url(), &[command, "job", "true"], 0);
+        configured("max_ttl = '9s'", &server.url(), &[command, "--ttl", "10s", "job", "true"], 64);
+    }
+}
+
+#[test]
+fn setting_below_named_nodes_names_the_way_out_for_an_existing_fleet() {
+    let output = configured("[named_nodes]\nidentity = 'pod'", "", &["status"], 64);
+    assert!(output.contains("redis:// URL") && output.contains("--from-config"), "{output}");
+}

@@ -227,3 +227,9 @@ fn text_parses_back_to_the_same_times() {
         }
     }
 }
+
+#[test]
+fn reboot_is_refused_with_a_remedy() {
+    let error = Schedule::cron("@reboot", "UTC").unwrap_err().to_string();
+    assert!(error.contains("run --once-per"), "{error}");
+}

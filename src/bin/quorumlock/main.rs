@@ -23,7 +23,7 @@ use tokio::task::LocalSet;
 
 use crate::{
     admin::{admit, doctor, jobs, reset, verify, who},
-    args::{Action, Arguments, FleetAction},
+    args::{Action, Arguments, FleetAction, Hold, Servers},
     exit::End,
     output::{
         failure::{Failure, note, one_line},
@@ -112,22 +112,32 @@ fn act(arguments: Arguments) -> Result<End, Failure> {
     end
 }
 
+/// Finds the servers, whose settings limit the default TTL of `hold`.
+fn fleet_for(hold: &mut Hold, servers: Servers) -> Result<Fleet, Failure> {
+    let fleet = Fleet::find(servers)?;
+    hold.ttl = fleet.ttl(hold.requested_ttl);
+    Ok(fleet)
+}
+
 async fn dispatch(Arguments { servers, action }: Arguments) -> Result<End, Failure> {
     if servers.verbose > 0 {
         verbose::enable(servers.verbose);
     } else if matches!(action, Action::Lead(_) | Action::Cron(_)) {
         verbose::enable_warnings();
+    } else {
+        verbose::record_outages();
     }
 
     match action {
         Action::Run(run) => {
-            let run = run.without_flock_options().map_err(|why| Failure::new(End::Usage, why))?;
-            run::run(&Fleet::find(servers)?, &run).await
+            let mut run =
+                run.without_flock_options().map_err(|why| Failure::new(End::Usage, why))?;
+            run::run(&fleet_for(&mut run.task.hold, servers)?, &run).await
         }
-        Action::Lead(task) => run::lead(&Fleet::find(servers)?, &task).await,
-        Action::Cron(cron) => match cron.next {
+        Action::Lead(mut task) => run::lead(&fleet_for(&mut task.hold, servers)?, &task).await,
+        Action::Cron(mut cron) => match cron.next {
             Some(count) => preview::print(&cron, count),
-            None => cron::cron(&Fleet::find(servers)?, cron).await,
+            None => cron::cron(&fleet_for(&mut cron.hold, servers)?, cron).await,
         },
         Action::Status(format) => doctor::status(&Fleet::find(servers)?, format).await,
         Action::Who(who) => who::who(&Fleet::find(servers)?, who).await,

@@ -217,6 +217,11 @@ fn is_shorthand(expression: &str) -> bool {
 
 /// Explains why the parser has rejected an expression.
 fn syntax_error(expression: &str) -> ScheduleError {
+    if expression.trim().eq_ignore_ascii_case("@reboot") {
+        let reason = "replicas have no common start; to run a job at start, call once_per before schedule, \
+            or use `quorumlock run --once-per 10m NAME COMMAND; exec quorumlock cron NAME SCHEDULE COMMAND`";
+        return ScheduleError::new("expression", expression, reason);
+    }
     if is_shorthand(expression) {
         let reason = "expected @hourly, @daily, @weekly, @monthly, @yearly or @every with a period";
         return ScheduleError::new("expression", expression, reason);

@@ -93,7 +93,7 @@ fn suspended_command_resumes_or_ends_before_its_lock() {
     let job = "sh -c 'echo $$ >pids; echo $PPID >>pids; echo in $0; read a; exit $a'";
     terminal.press(&format!("\"$Q\" run x {job}\n"), "in sh");
     let [command, watcher] = read_pids(terminal.folder.path()).try_into().unwrap();
-    // The watcher undoes a Ctrl-Z that it receives.
+    // The watcher repeats a Ctrl-Z that it receives.
     eventually("the watcher to leave the group", LIMIT, || group(watcher) != group(command));
     terminal.press("\x1a", "status=148>");
     // The shell prompts once `quorumlock` has stopped, when the command could still read the next key.
@@ -105,6 +105,21 @@ fn suspended_command_resumes_or_ends_before_its_lock() {
     assert!(run(&fleet, &["run", "x", "true"]).status.success());
     assert!(!is_running(read_pids(terminal.folder.path())[0]));
     terminal.press("fg\n", "status=70>");
+}
+
+#[test]
+fn ctrl_z_that_reaches_the_watcher_stops_the_whole_job() {
+    let fleet = Fleet::start(1);
+    let mut terminal = Terminal::open(&fleet);
+    let job = "sh -c 'echo $$ >pids; echo $PPID >>pids; echo in $0; read a; exit $a'";
+    terminal.press(&format!("\"$Q\" run x {job}\n"), "in sh");
+    let [command, watcher] = read_pids(terminal.folder.path()).try_into().unwrap();
+
+    // As if the key was pressed before the watcher left the group.
+    signal(watcher, Signal::TSTP);
+    terminal.press("", "status=148>");
+    eventually("the command to stop", LIMIT, || process_state(command) == Some('T'));
+    terminal.press("fg\n7\n", "status=7>");
 }
 
 #[test]

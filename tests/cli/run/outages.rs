@@ -131,3 +131,26 @@ fn waiting_run_reports_a_server_that_refuses_writes() {
         assert!(child.wait().unwrap().success());
     }
 }
+
+#[test]
+#[ignore = "slow"]
+fn waiting_run_reports_a_denied_key_once() {
+    let fleet = Fleet::start(1);
+    fleet[0].ok(&["ACL", "SETUSER", "default", "resetkeys", "~quorumlock:[^l]*"]);
+
+    let folder = tempfile::tempdir().unwrap();
+    let runs = [0, 1, 2].map(|mode| {
+        let log = folder.path().join(mode.to_string());
+        let stderr = fs::File::create(&log).unwrap();
+        (echo(&fleet, &["-w", "60s"], MODES[mode]).stderr(stderr).spawn().unwrap(), log)
+    });
+    for (_, log) in &runs {
+        eventually("the message", LIMIT, || fs::read_to_string(log).unwrap().contains("NOPERM"));
+    }
+
+    fleet[0].ok(&["ACL", "SETUSER", "default", "allkeys"]);
+    for (mut child, log) in runs {
+        assert!(child.wait().unwrap().success());
+        assert_eq!(fs::read_to_string(log).unwrap().lines().count(), 1);
+    }
+}

@@ -33,8 +33,11 @@ pub(crate) struct Verify {
     /// Number of clients; each makes at most 20 acquisitions per second
     #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u8).range(2..=32), default_value_t = 4)]
     pub(crate) clients: u8,
-    /// Lock TTL; use the same value as your programs, because a longer one lengthens quarantines
-    #[arg(long, value_name = "TIME", value_parser = duration::parse, default_value = "10s")]
+    /// Lock TTL; use the same value as your programs, because a longer one lengthens quarantines [default: 10s, or max_ttl if shorter]
+    #[arg(id = "ttl", long, value_name = "TIME", value_parser = duration::parse)]
+    pub(crate) requested_ttl: Option<Duration>,
+    /// Set once the config file has been read.
+    #[arg(skip)]
     pub(crate) ttl: Duration,
     /// Print the report as JSON
     #[arg(long)]

@@ -16,7 +16,7 @@ use self::reference::{ALL_STATUSES, OUTPUT};
 pub(crate) use self::{
     deployment::{Admit, FleetAction, Reset, Verify},
     inspect::{Format, Jobs, JobsAction, Selection, Who},
-    run::{Cron, Period, Run, Task, Watch},
+    run::{Cron, Hold, Period, Run, Task, Watch},
     servers::Servers,
 };
 

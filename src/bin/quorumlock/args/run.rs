@@ -231,12 +231,15 @@ impl Cron {
 #[derive(Args, Debug)]
 #[expect(clippy::struct_field_names, reason = "the fields name the options")]
 pub(crate) struct Hold {
-    /// Lock TTL: how long the lock stays held if this machine crashes
+    /// Lock TTL: how long the lock stays held if this machine crashes [default: 10s, or max_ttl if shorter]
     ///
     /// The lock is renewed, so the command can outlast the TTL. The limit is max_ttl from the
     /// config file, or 1m if that is not set. After a restart, a Redis server grants no locks for
     /// max_ttl or the longest TTL used so far.
-    #[arg(long, value_name = "TIME", value_parser = duration::parse, default_value = "10s")]
+    #[arg(id = "ttl", long, value_name = "TIME", value_parser = duration::parse)]
+    pub(crate) requested_ttl: Option<Duration>,
+    /// Set once the config file has been read.
+    #[arg(skip)]
     pub(crate) ttl: Duration,
     /// Terminate the command after it has run for this long, and fail with status 70
     ///

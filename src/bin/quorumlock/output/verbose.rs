@@ -1,6 +1,9 @@
 //! Prints the library's log events: those that `--verbose` selects, or warnings for `lead` and `cron`.
 
-use std::io::{self, Write};
+use std::{
+    io::{self, Write},
+    sync::Mutex,
+};
 
 use tracing::Level;
 use tracing_subscriber::{filter::Targets, fmt, layer::SubscriberExt};
@@ -9,6 +12,9 @@ use crate::output::{
     failure::{note, note_if_interactive},
     show::printable,
 };
+
+/// The latest warning that [`record_outages`] has kept.
+static OUTAGE: Mutex<Option<String>> = Mutex::new(None);
 
 /// `verbosity` is the number of `-v` flags.
 pub(crate) fn enable(verbosity: u8) {
@@ -32,6 +38,20 @@ pub(crate) fn enable_warnings() {
         .ok();
 }
 
+/// Keeps the library's warning of failing acquisitions for [`take_outage`], instead of printing it.
+pub(crate) fn record_outages() {
+    let outages = Targets::new().with_target("quorumlock::backend::outage_log", Level::WARN);
+    let subscriber = fmt().without_time().with_level(false).with_target(false);
+    tracing::subscriber::set_global_default(
+        subscriber.with_writer(|| Recorded).finish().with(outages),
+    )
+    .ok();
+}
+
+pub(crate) fn take_outage() -> Option<String> {
+    OUTAGE.lock().ok()?.take()
+}
+
 /// Whether the library's warnings are printed, so that a message with the same content is redundant.
 pub(crate) fn prints_warnings() -> bool {
     tracing::enabled!(Level::WARN)
@@ -52,6 +72,22 @@ struct Escaped;
 impl Write for Escaped {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         note(&printable(String::from_utf8_lossy(event).trim()));
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Stores each write, which is one event, in [`OUTAGE`].
+struct Recorded;
+
+impl Write for Recorded {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        if let Ok(mut outage) = OUTAGE.lock() {
+            *outage = Some(printable(String::from_utf8_lossy(event).trim()));
+        }
         Ok(event.len())
     }
 

@@ -62,6 +62,22 @@ impl Scope {
         }
     }
 
+    /// Handles a SIGTSTP that has reached the watcher.
+    pub(super) fn handle_ctrl_z(&self) {
+        match self {
+            // It arrived before the watcher left the caller's group, and perhaps before the command
+            // joined it. Repeat it, so that the whole job stops.
+            Self::Tree { origin } if origin.has_terminal => {
+                // Signalling group 1 would reach all processes.
+                if let Some(group) = Pid::from_raw(origin.group).filter(|group| !group.is_init()) {
+                    kill_process_group(group, Signal::TSTP).ok();
+                }
+            }
+            // Undo it, because the user's shell cannot resume a process group that it did not create.
+            Self::Tree { .. } | Self::Group { .. } => self.signal(Signal::CONT, Daemons::Spared),
+        }
+    }
+
     /// Whether job control has stopped the parent, which renews the lock.
     pub(super) fn is_suspended(&self) -> bool {
         let Self::Tree { origin } = self else { return false };

@@ -92,11 +92,7 @@ pub(crate) async fn watch(arguments: Watch) -> io::Result<End> {
                 has_parent_exited = request.is_none();
                 watcher.handle(request.unwrap_or(Request::Lost));
             }
-            // Undo Ctrl-Z, because the user's shell cannot resume a process group that it did not
-            // create.
-            Some(()) = async { ctrl_z.as_mut()?.recv().await } => {
-                watcher.scope.signal(Signal::CONT, Daemons::Spared);
-            }
+            Some(()) = async { ctrl_z.as_mut()?.recv().await } => watcher.scope.handle_ctrl_z(),
             _ = child_exits.recv() => {}
             () = sleep(pause) => {}
         }

@@ -8,7 +8,10 @@ use tokio::time::sleep;
 use super::wait::{is_busy_file, is_quarantined, node_states};
 use crate::{
     clock,
-    output::{failure::note, verbose::prints_warnings},
+    output::{
+        failure::note,
+        verbose::{prints_warnings, take_outage},
+    },
 };
 
 /// Shorter outages are routine, and any output makes cron send a mail.
@@ -31,6 +34,13 @@ impl Outage {
     }
 
     fn observe(&mut self, locker: &Locker, name: &str) {
+        // Nodes that vote can still reject this lock, as an ACL for its key does.
+        let rejection = take_outage().filter(|warning| warning.contains("server error"));
+        if let Some(rejection) = rejection.filter(|_| locker.is_ready() && !self.is_reported) {
+            self.is_reported = true;
+            note(&format!("still waiting for {name:?}: {rejection}"));
+        }
+
         // A quarantine ends by itself, and so does the wait for a turn on an SQLite file.
         let is_routine = locker.is_ready() || is_quarantined(locker) || is_busy_file(locker);
         if is_routine || self.is_reported || prints_warnings() {

@@ -13,7 +13,10 @@ use crate::{
         verbose::prints_warnings,
     },
     process::Signals,
-    settings::{config::explain, servers::Fleet},
+    settings::{
+        config::{WAIT_ADVICE, explain},
+        servers::Fleet,
+    },
 };
 
 /// The cause of a refusal if the etcd user lacks a permission.
@@ -113,7 +116,7 @@ impl Wait {
                 {
                     if !is_announced {
                         is_announced = true;
-                        note(&format!("waiting for the servers: {error}"));
+                        note(&format!("waiting for the servers: {error}").replace(WAIT_ADVICE, ""));
                     }
                     sleep(clock::POLL_INTERVAL).await;
                 }

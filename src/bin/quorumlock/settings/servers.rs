@@ -22,8 +22,8 @@ use crate::{
     },
 };
 
-/// The TTL for administrative commands, unless `max_ttl` is shorter.
-const ADMIN_TTL: Duration = Duration::from_secs(10);
+/// The TTL without --ttl, unless `max_ttl` is shorter.
+const DEFAULT_TTL: Duration = Duration::from_secs(10);
 /// The node timeout for administrative commands.
 const ADMIN_NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -49,6 +49,11 @@ pub(crate) struct Fleet {
 }
 
 impl Fleet {
+    /// Returns the `requested` TTL, or the default.
+    pub(crate) fn ttl(&self, requested: Option<Duration>) -> Duration {
+        requested.unwrap_or(self.max_ttl.unwrap_or(DEFAULT_TTL).min(DEFAULT_TTL))
+    }
+
     /// Loads the configuration. The command line overrides the environment, which overrides the
     /// file. An empty value counts as unset.
     pub(crate) fn find(given: args::Servers) -> Result<Self, Failure> {
@@ -189,7 +194,7 @@ impl Fleet {
 
     /// Applies the TTL and the generous node timeout of administrative commands.
     pub(crate) fn for_admin(&self, builder: LockerBuilder) -> LockerBuilder {
-        let ttl = self.max_ttl.unwrap_or(ADMIN_TTL).min(ADMIN_TTL);
+        let ttl = self.ttl(None);
         self.with_timeouts(builder.ttl(ttl).node_timeout(ADMIN_NODE_TIMEOUT.min(ttl.div_f64(2.0))))
     }
 

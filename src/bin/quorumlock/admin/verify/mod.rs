@@ -34,7 +34,8 @@ use crate::{
     settings::servers::Fleet,
 };
 
-pub(crate) async fn verify(fleet: &Fleet, verify: Verify) -> Result<End, Failure> {
+pub(crate) async fn verify(fleet: &Fleet, mut verify: Verify) -> Result<End, Failure> {
+    verify.ttl = fleet.ttl(verify.requested_ttl);
     if verify.all { all::verify(fleet, &verify).await } else { plain::verify(fleet, &verify).await }
 }
 

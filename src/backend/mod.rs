@@ -13,8 +13,8 @@ pub(crate) mod slot_turns;
 mod abandoned;
 mod relogin;
 pub(crate) mod headroom;
+pub(crate) mod exit_log;
 pub(crate) mod outage_log;
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "postgres"))]
 pub(crate) mod certificate_advice;
 pub(crate) mod interface;
 mod batches;

@@ -39,6 +39,7 @@ mod mistakes;
 mod passwords;
 mod proxies;
 mod serverless;
+mod remedies;
 mod sockets;
 #[cfg(feature = "rustls")]
 mod tls;

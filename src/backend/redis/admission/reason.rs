@@ -4,8 +4,8 @@ use std::{fmt, time::Duration};
 
 use crate::{
     backend::redis::{
-        protocol::{Marker, marker::Cause},
-        safety::admission::InspectedNode,
+        protocol::{MarkState, Marker, marker::Cause},
+        safety::admission::{Fleet, InspectedNode, Observation},
     },
     types::{DEFAULT_TTL, millis},
 };
@@ -38,6 +38,8 @@ pub(crate) enum QuarantineReason {
     CountChanged,
     /// It evicted the marker or the mirror.
     StateEvicted,
+    /// A client has marked this server process under the name of another node.
+    OtherName,
 }
 
 impl fmt::Display for QuarantineReason {
@@ -54,6 +56,10 @@ impl fmt::Display for QuarantineReason {
                      used; if none is held, `quorumlock fleet admit` ends the quarantine early",
                     ttl_ms.div_ceil(1_000)
                 );
+            }
+            Self::OtherName => {
+                "a client has used this server under another node's name, and restarts the quarantine \
+                 for as long as it runs; give each name in named_nodes the same server in every program"
             }
             Self::NewFleet => "no reachable node has been used for locks yet",
             Self::YoungServer => {
@@ -80,6 +86,20 @@ impl fmt::Display for QuarantineReason {
                  or noeviction"
             }
         })
+    }
+}
+
+impl Fleet {
+    /// Whether the node's marker shows that clients disagree on its name. Returns `None` if it
+    /// shows neither that nor an admission, because such clients replace each other's markers.
+    pub(super) fn has_other_name(&self, index: usize, observed: &Observation) -> Option<bool> {
+        let marker = observed.marker.as_ref()?;
+        let is_same_server =
+            marker.members == self.members && marker.run_id == observed.info.run_id;
+        if is_same_server && self.names.get(index) != Some(&marker.node) {
+            return Some(true);
+        }
+        (marker.state == MarkState::Admitted).then_some(false)
     }
 }
 

@@ -75,6 +75,10 @@ impl From<Mode> for u8 {
 }
 
 impl Mirroring {
+    pub(crate) fn fleet_keys(&self) -> Option<&FleetKeys> {
+        self.keys.get()
+    }
+
     fn is(&self, mode: Mode) -> bool {
         self.mode.load(Ordering::Acquire) == u8::from(mode)
     }

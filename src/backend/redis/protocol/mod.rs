@@ -9,6 +9,7 @@ pub(crate) mod server_info;
 mod operation;
 mod compact;
 pub mod script;
+pub(crate) mod acl;
 pub(crate) mod admin;
 pub(crate) mod mirror;
 pub(crate) mod raw_keys;

@@ -14,18 +14,15 @@ use futures::{
 use tokio::time::timeout;
 
 use super::{
-    RedisNode,
-    commands::Commands,
-    connection::RedisLink,
-    recent::Shared,
-    reply::{CLOSED_IN_HANDSHAKE, timed_out},
+    RedisNode, commands::Commands, connection::RedisLink, recent::Shared,
+    reply::CLOSED_IN_HANDSHAKE,
 };
 use crate::{
     backend::{
         interface::Pending,
         redis::{
             protocol::{
-                FleetKeys, Inspection, Marker, Node,
+                FleetKeys, Inspection, Marker, Node, acl,
                 admin::{Admin, Page, StoredLock},
                 mirror::{MIRROR_PERMISSIONS, mirror_cursor, next_cursor},
                 remaining_ttl,
@@ -69,7 +66,7 @@ impl RedisNode {
             // This attempt takes over the lookup, and has the longer connect timeout.
             connected = Ok(self.connect(&[]).await);
         }
-        let link = connected.map_err(|_| timed_out(self.connector.uses_tls()))??;
+        let link = connected.map_err(|_| self.attempt_timed_out(TIMEOUT))??;
         Ok((link.commands(TIMEOUT), link))
     }
 
@@ -118,6 +115,13 @@ impl RedisNode {
             down_after: self.discovery.as_ref().and_then(|discovery| discovery.down_after()),
             ..diagnosis(&info, &missing, client_unix_ms, is_mirrored)
         };
+        if !found.missing_permissions.is_empty() {
+            // Without `EVAL` or the keys, the other permissions cannot be checked.
+            let lacking = found.missing_permissions.join(" ");
+            found
+                .problems
+                .push(format!("the user lacks at least {lacking}: {}", acl::advice(keys, "")));
+        }
         if let Some(why) = commands.write_refusal(&server, &info, keys).await? {
             found.problems.push(format!("{}: {why}", NodeFailure::UNWRITABLE));
         }
@@ -314,7 +318,8 @@ impl Admin for RedisNode {
                 Err(NodeFailure::Unreachable { cause })
                     if !cause.starts_with(CLOSED_IN_HANDSHAKE) =>
                 {
-                    Diagnosis::unreachable(address, &cause)
+                    let master = self.unreached_master.lock().as_ref().map(ToString::to_string);
+                    Diagnosis { master, ..Diagnosis::unreachable(address, &cause) }
                 }
                 Err(failure) => Diagnosis {
                     address,
@@ -354,9 +359,6 @@ fn diagnosis(info: &str, denied: &str, client_unix_ms: u64, is_mirrored: bool) -
     }
     if forbids_time {
         problems.push(TIME_FORBIDDEN.to_owned());
-    }
-    if !missing.is_empty() {
-        problems.push(format!("the user lacks permissions: ACL SETUSER … {missing}"));
     }
     if let Some(offset) = clock_offset.filter(|offset| *offset > MAX_CLOCK_OFFSET) {
         problems

@@ -26,6 +26,7 @@ use crate::{
     backend::redis::{
         protocol::{
             FleetKeys, Inspection, InspectionScope, Marker,
+            acl::UNKNOWN_COMMAND,
             marker::waited,
             remaining_ttl,
             script::{self, Script, V1_MARK_DIGEST, digest},
@@ -313,10 +314,11 @@ impl Commands {
 /// Returns the `forbidden` commands that locks need. Those for queues only cause a warning, which is logged
 /// when the scripts are loaded, rather than at every inspection.
 fn needed_for_locks(forbidden: Vec<String>, scope: InspectionScope, run_id: &str) -> Vec<String> {
-    let (for_queues, needed): (Vec<_>, Vec<_>) =
-        forbidden.into_iter().partition(|command| FOR_QUEUES.contains(&command.as_str()));
+    let (for_queues, needed): (Vec<_>, Vec<_>) = forbidden
+        .into_iter()
+        .partition(|command| FOR_QUEUES.contains(&command.trim_start_matches(UNKNOWN_COMMAND)));
     if scope.scripts && !for_queues.is_empty() {
-        let why = "the user lacks ACL permissions for queues; waiters will poll and may be served out of order";
+        let why = "the user lacks ACL permissions for queues, or the server lacks the commands marked with ?; waiters will poll and may be served out of order";
         tracing::warn!(%run_id, forbidden = for_queues.join(", "), "{why}");
     }
     needed

@@ -5,7 +5,10 @@ use std::time::Duration;
 use fred::error::{Error, ErrorKind};
 
 use crate::{
-    backend::redis::protocol::script::of_script,
+    backend::{
+        certificate_advice::{CA_AS_SERVER, OLD_VERSION},
+        redis::protocol::script::of_script,
+    },
     types::{Credentials, ErrorCode, GenericError, NodeFailure, redis_error::is_migration},
 };
 
@@ -52,6 +55,8 @@ pub(crate) fn is_transient(error: &str) -> bool {
 fn with_advice(error: &str) -> String {
     let advice = if ErrorCode::CrossSlot.appears_in(error) {
         r#"; this server requires all keys in one slot: stop all clients, and set key_prefix("{quorumlock}:") in each"#
+    } else if error.starts_with("ERR unknown command") {
+        "; the server or a proxy has disabled or renamed that command"
     } else if is_migration(error) {
         "; locks cannot be acquired or released until the slot migration finishes"
     } else {
@@ -139,7 +144,9 @@ fn without_password(reply: &str, sent: Option<&Credentials>) -> String {
 
 /// Turns fred's `Debug` dump of an I/O error into a message.
 pub(super) fn io_message(details: &str) -> String {
-    const TLS_ERRORS: [(&str, &str); 7] = [
+    const TLS_ERRORS: [(&str, &str); 9] = [
+        OLD_VERSION,
+        CA_AS_SERVER,
         (
             "UnknownIssuer",
             "the server's certificate has an unknown issuer; set its CA with the TLS option ca_file",
@@ -180,6 +187,16 @@ mod tests {
         let sent = Credentials::password("hunter2");
         assert!(!without_password("ERR bad token hunt...", Some(&sent)).contains("hunt"));
         assert_eq!(without_password("DENIED", Some(&sent)), "DENIED");
+    }
+
+    #[test]
+    fn unusable_certificate_names_the_remedy() {
+        for name in ["UnsupportedCertVersion", "CaUsedAsEndEntity"] {
+            let dump = format!(
+                "Custom {{ kind: InvalidData, error: InvalidCertificate(Other(OtherError({name}))) }}"
+            );
+            assert!(io_message(&dump).contains("reissue it"), "{name}");
+        }
     }
 
     #[test]

@@ -372,8 +372,11 @@ fn unsupported_servers_are_refused() {
     let old = Server::Redis(5, 9);
     refused(&|f| f.server = old.clone(), Refusal::TooOld { server: old.clone() });
     refused(&|f| f.max = None, Refusal::NoNumber("q:max".to_owned()));
-    let forbidden =
-        Refusal::Forbidden { commands: "GET, SET".to_owned(), key: "q:marker".to_owned() };
+    let forbidden = Refusal::Forbidden {
+        commands: "GET, SET".to_owned(),
+        key: "q:marker".to_owned(),
+        advice: crate::backend::redis::protocol::acl::advice(&FleetKeys::with_prefix("q:"), ""),
+    };
     refused(&|f| f.forbidden = ["GET", "SET"].map(str::to_owned).into(), forbidden);
 }
 

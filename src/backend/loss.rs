@@ -16,7 +16,7 @@ use super::{
     metrics::{Held, Reason},
     usage::Usage,
 };
-use crate::runtime::{Mutex, MutexGuard, clock::POLL_INTERVAL, is_in_runtime};
+use crate::runtime::{Moment, Mutex, MutexGuard, clock::POLL_INTERVAL, is_in_runtime};
 
 /// The validity and loss signal of a held lock, on any backend.
 pub(crate) trait Expiring {
@@ -141,6 +141,8 @@ impl GuardState {
 pub(crate) enum Role {
     #[default]
     Plain,
+    /// No caller has received the lock, so no work runs under it, and its loss only causes a retry.
+    Provisional,
     /// A shutdown makes a leader step down, which is not counted as a loss.
     Leader,
     ScheduledJob,
@@ -180,18 +182,23 @@ impl State {
         self.role == Role::Leader && matches!(self.lost, Some(Reason::ShutDown))
     }
 
+    /// Whether the loss counts as a release in the metrics.
+    fn is_harmless(&self) -> bool {
+        self.is_planned || self.has_stepped_down() || self.role == Role::Provisional
+    }
+
     /// Returns the loss and its log, only once, and only if the lock has had a guard. A planned expiry
     /// is reported again if it turns out [not to be planned](LossSignal::expect_extension).
     fn take_report(&mut self) -> Option<(Arc<LossLog>, Loss)> {
         let reason = self.lost?;
-        if self.is_planned {
+        if self.is_planned || self.role == Role::Provisional {
             return None;
         }
         let Unlogged { log, lock } = self.unlogged.take()?;
         let effect = match self.role {
             Role::Leader => "lost leadership",
             Role::ScheduledJob if self.guard.is_lent() => "job cancelled because its lock was lost",
-            Role::ScheduledJob | Role::Plain => "lock lost",
+            Role::ScheduledJob | Role::Plain | Role::Provisional => "lock lost",
         };
         self.is_planned = self.workers == 0 && log.is_unrenewed_expiry(reason, &self.terms);
         if self.is_planned {
@@ -258,7 +265,7 @@ impl LossSignal {
             state.resolutions = 0;
             let report = state.take_report();
             match &state.held {
-                Some(held) if state.is_planned || state.has_stepped_down() => held.end(),
+                Some(held) if state.is_harmless() => held.end(),
                 Some(held) => held.lost(reason),
                 None => {}
             }
@@ -277,6 +284,30 @@ impl LossSignal {
     /// Records the settings that can explain an expiry.
     pub(crate) fn set_terms(&self, terms: Terms) {
         self.state().terms = terms;
+    }
+
+    pub(crate) fn granted_at(&self) -> Moment {
+        self.state().terms.granted
+    }
+
+    /// Keeps a loss out of the log and the metrics until [`hand_over`](Self::hand_over).
+    pub(crate) fn make_provisional(&self) {
+        self.state().role = Role::Provisional;
+    }
+
+    /// Records that a caller receives the lock, and reports any loss so far.
+    pub(crate) fn hand_over(&self) {
+        let mut state = self.state();
+        if state.role != Role::Provisional {
+            return;
+        }
+        state.role = Role::Plain;
+        let earlier_loss = state.lost;
+        drop(state);
+
+        if let Some(reason) = earlier_loss {
+            self.notify(reason);
+        }
     }
 
     /// Starts counting the lock as held in the metrics, and reports any loss to `log`.

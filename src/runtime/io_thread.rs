@@ -53,10 +53,10 @@ fn run_thread(
 ) {
     // The thread builds its own runtime. If the caller built it and the spawn failed, the
     // runtime would be dropped in async code, which panics.
-    let runtime = match Builder::new_current_thread()
-// By default, a busy runtime polls a task that another thread has woken only once in 31 ticks.
-// A node's driver could then wait for seconds behind the tasks of a burst.
-.global_queue_interval(2).enable_all().build()
+    //
+    // By default, a busy runtime polls a task that another thread has woken only once in 31 ticks.
+    // A node's driver could then wait for seconds behind the tasks of a burst.
+    let runtime = match Builder::new_current_thread().global_queue_interval(2).enable_all().build()
     {
         Ok(runtime) => runtime,
         Err(error) => {

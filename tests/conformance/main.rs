@@ -21,6 +21,7 @@ mod lifecycle;
 mod shutdown;
 mod availability;
 mod logging;
+mod exits;
 mod misconfigured;
 
 use faulty::Faulty;

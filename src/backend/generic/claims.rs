@@ -31,6 +31,7 @@ use super::{
 use crate::{
     backend::{
         abandoned::Abandoned,
+        exit_log::ExitLog,
         store::{Entry, lock_name},
     },
     runtime::{Moment, Mutex, RandomSource},
@@ -49,6 +50,7 @@ pub(super) struct Claims {
     /// The background releases. A shutdown waits for them.
     pub(super) releases: TaskTracker,
     pub(super) abandoned: Abandoned,
+    exit_log: Arc<ExitLog>,
     pub(super) pending_releases: Arc<AtomicUsize>,
     /// Cancelled at the start of a shutdown, which has no time for pauses.
     pub(super) closing: CancellationToken,
@@ -118,6 +120,7 @@ impl Claims {
             random,
             releases: TaskTracker::new(),
             abandoned: Abandoned::default(),
+            exit_log: ExitLog::new(1),
             pending_releases: pending,
             closing: CancellationToken::new(),
             stopped: CancellationToken::new(),
@@ -142,6 +145,7 @@ impl Claims {
     }
 
     pub(super) fn abandon_all(&self) {
+        self.exit_log.shutting_down();
         let open: Vec<Weak<Tracked>> = self.open.lock().values().cloned().collect();
         open.iter().filter_map(Weak::upgrade).for_each(|tracked| tracked.abandon());
     }
@@ -264,7 +268,7 @@ impl Tracked {
         let first_try = FirstTry { tracked: Arc::clone(self), _finished: finished.drop_guard() };
         claims.pending_releases.fetch_add(1, Ordering::Relaxed);
         let retries = Arc::clone(self).release_with_retries(first_try);
-        claims.calls.spawner.spawn(claims.releases.track_future(retries));
+        claims.calls.spawner.spawn(claims.releases.track_future(claims.exit_log.watch(retries)));
     }
 
     /// Repeats the release until it succeeds, its entry must have expired, or the client stops.

@@ -21,7 +21,7 @@ use super::{
     sql::Bytea,
 };
 use crate::{
-    backend::abandoned::Abandoned,
+    backend::{abandoned::Abandoned, exit_log::ExitLog},
     runtime::{Backoff, Mutex, MutexGuard, RandomSource},
     types::{NodeFailure, OwnerId, TicketId},
 };
@@ -49,6 +49,7 @@ enum Urgency {
 pub(super) struct Claims {
     pub(super) pool: Arc<Pool>,
     pub(super) abandoned: Abandoned,
+    exit_log: Arc<ExitLog>,
     pub(super) pending_releases: Arc<AtomicUsize>,
     by_owner: Mutex<ByOwner>,
 }
@@ -71,6 +72,7 @@ impl Claims {
         Self {
             pool,
             abandoned: Abandoned::default(),
+            exit_log: ExitLog::new(1),
             pending_releases: Arc::default(),
             by_owner: Mutex::default(),
         }
@@ -189,6 +191,7 @@ impl Claims {
     }
 
     pub(super) async fn release_all(self: &Arc<Self>) {
+        self.exit_log.shutting_down();
         let releases: FuturesUnordered<_> = self
             .by_owner()
             .iter()
@@ -233,7 +236,7 @@ impl Claim {
         let release =
             claims.release_with_retries(&self.lock, owner, self.undo_until, Urgency::Background);
         claims.pending_releases.fetch_add(1, Ordering::Relaxed);
-        self.claims.pool.connector.spawner.spawn(async move {
+        let task = self.claims.exit_log.watch(async move {
             if timeout(RELEASE_TIMEOUT, release).await.is_err() {
                 let entry = claims.by_owner().remove(&owner);
                 let lock = entry.as_ref().map(|entry| &*entry.lock.0);
@@ -241,6 +244,7 @@ impl Claim {
             }
             claims.pending_releases.fetch_sub(1, Ordering::Relaxed);
         });
+        self.claims.pool.connector.spawner.spawn(task);
     }
 }
 

@@ -22,6 +22,8 @@ pub(crate) struct GuardContext {
     pub(in crate::client) default_label: Option<Arc<str>>,
     /// The description and name of what the caller requested, if its locks have other names.
     pub(in crate::client) subject: Option<(&'static str, String)>,
+    /// Whether new locks are steps of a recipe, which hands over those that its caller receives.
+    pub(in crate::client) is_provisional: bool,
     /// Set in the context of a single guard, if its lock exceeds the limit on held locks.
     _reserve: Option<OwnedSemaphorePermit>,
 }
@@ -36,6 +38,7 @@ impl GuardContext {
             labels: Arc::default(),
             default_label: None,
             subject: None,
+            is_provisional: false,
             _reserve: None,
         }
     }
@@ -54,6 +57,7 @@ impl GuardContext {
             labels: Arc::clone(&self.labels),
             default_label: self.default_label.clone(),
             subject,
+            is_provisional: self.is_provisional,
             _reserve: None,
         }
     }

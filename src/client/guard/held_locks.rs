@@ -86,7 +86,7 @@ impl HeldLocks {
         self.get(name).filter(|lease| enclosing::contains(lease.loss()))
     }
 
-    fn get(&self, name: &str) -> Option<Arc<dyn Lease>> {
+    pub(in crate::client) fn get(&self, name: &str) -> Option<Arc<dyn Lease>> {
         let (state, key) = self.locate(name);
         let lease = state.by_name.get(&key).and_then(Weak::upgrade);
         drop(state);

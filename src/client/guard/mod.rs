@@ -88,6 +88,9 @@ impl Guard for LockGuard {
     const IS_FENCED: bool = false;
 
     fn new(Grant { lease, .. }: Grant, context: Arc<GuardContext>) -> Self {
+        if context.is_provisional {
+            lease.loss().make_provisional();
+        }
         lease.loss().granted(lease.name(), context.label(lease.name()), &context.losses);
         let span = spans::hold(lease.name());
         context.held.insert(&lease);
@@ -123,6 +126,7 @@ impl LockGuard {
     /// which may spawn a task and panic before it returns a future.
     pub(crate) fn lend(&self) -> Arc<dyn Lease> {
         self.lease.loss().set_lent(true);
+        self.lease.loss().hand_over();
         self.lease()
     }
 

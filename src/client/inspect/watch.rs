@@ -27,7 +27,10 @@ impl Locker {
     ///
     /// Nothing is yielded before the first successful read.
     /// `None` means that no holder is known. During an outage or quarantine, the stream yields `None` only
-    /// once the last holder's lock may have expired. The stream keeps the client alive, and ends when the client
+    /// once the lock of the last holder that it has seen may have expired. A stream that starts during a
+    /// quarantine has seen none, so it can yield `None` until the holder has restored its lost keys.
+    ///
+    /// The stream keeps the client alive, and ends when the client
     /// is shut down. If the name is invalid, it logs a warning and ends.
     ///
     /// # Examples

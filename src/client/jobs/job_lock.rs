@@ -30,7 +30,7 @@ impl Locker {
         let deadline =
             if self.backend.can_split_votes() { deadline.max(after_retry) } else { deadline };
 
-        let locker = self.with_reserve();
+        let locker = self.with_reserve().provisional();
         match locker.outlast_quarantine::<FencedGuard>(name, deadline).await {
             // Only an unusable counter is worth a retry without a token. Missing permissions are not,
             // because an unfenced attempt declares the same keys.

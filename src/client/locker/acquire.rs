@@ -73,6 +73,14 @@ impl Locker {
         Self { context: Arc::new(context), ..self.clone() }
     }
 
+    /// Returns a handle whose locks report a loss only once they are
+    /// [handed over](crate::backend::loss::LossSignal::hand_over) or lent to a closure.
+    pub(in crate::client) fn provisional(&self) -> Self {
+        let mut context = self.context.with(self.context.defaults, self.context.subject.clone());
+        context.is_provisional = true;
+        Self { context: Arc::new(context), ..self.clone() }
+    }
+
     fn with_context(&self, defaults: Defaults, subject: Option<(&'static str, String)>) -> Self {
         Self { context: Arc::new(self.context.with(defaults, subject)), ..self.clone() }
     }

@@ -21,6 +21,9 @@ pub(in crate::client) const TIE_BREAKS: u32 = 3;
 const RECHECK: Backoff = Backoff { first: Duration::from_millis(50), cap: Duration::from_secs(2) };
 /// The most characters of a holder's identity that an error shows.
 const MAX_IDENTITY: usize = 128;
+/// A holder may be stuck if it is older than this, and than `STUCK_WAITS` wait timeouts.
+const MIN_STUCK_AGE: Duration = Duration::from_secs(60);
+const STUCK_WAITS: u32 = 4;
 const OWN_ATTEMPT: &str =
     "an earlier attempt of this client may still hold the lock, because a request failed";
 
@@ -72,7 +75,31 @@ fn describe(holder: &Holder) -> Option<String> {
         return Some("detached, and held until its ticket is resumed or expires".to_owned());
     }
     let identity: String = holder.identity().chars().take(MAX_IDENTITY).collect();
-    (!identity.is_empty()).then(|| format!("held by {}", identity.escape_debug()))
+    if identity.is_empty() {
+        return None;
+    }
+    let identity = identity.escape_debug();
+    Some(match holder.requested_ago() {
+        Some(age) => format!("held by {identity} (requested {} ago)", rounded(age)),
+        None => format!("held by {identity}"),
+    })
+}
+
+fn rounded(age: Duration) -> String {
+    match age.as_secs() {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7_200 => format!("{} min", seconds / 60),
+        seconds => format!("{} h", seconds / 3_600),
+    }
+}
+
+/// Replaces the advice to wait longer if the holder's `age` far exceeds the caller's `wait`.
+fn advise_by_age(mut refusal: AcquireError, age: Duration, wait: Duration) -> AcquireError {
+    if let Some(attempt) = refusal.attempt_mut() {
+        attempt.nodes.context.may_be_stuck =
+            age >= wait.saturating_mul(STUCK_WAITS).max(MIN_STUCK_AGE);
+    }
+    refusal
 }
 
 impl Locker {
@@ -152,12 +179,22 @@ impl Locker {
         refusal: AcquireError,
         params: &LockParams,
     ) -> AcquireError {
+        if let Some(lease) = self.context.held.get(name) {
+            let age = self.clock.now().since(lease.loss().granted_at());
+            let cause = || {
+                format!(
+                    "held by this client, in this task or another (acquired {} ago)",
+                    rounded(age)
+                )
+            };
+            return advise_by_age(refusal, age, params.wait).held_because(cause);
+        }
+
         let own = self.backend.abandoned_owners(name);
-        let is_held_locally = self.context.held.contains(name);
         // Any number of calls can time out in the client's own queue, and their reads would crowd
         // out other locks.
         let has_sent_request = refusal.attempt().is_some_and(|attempt| attempt.attempts > 0);
-        if own.is_empty() && (is_held_locally || !has_sent_request) {
+        if own.is_empty() && !has_sent_request {
             return refusal;
         }
 
@@ -173,9 +210,12 @@ impl Locker {
             holder
         };
 
-        match holder.as_ref().and_then(describe) {
-            Some(cause) if !is_held_locally => refusal.held_because(|| cause),
-            Some(_) | None => refusal,
+        let Some(holder) = holder else { return refusal };
+        let refusal =
+            advise_by_age(refusal, holder.requested_ago().unwrap_or_default(), params.wait);
+        match describe(&holder) {
+            Some(cause) => refusal.held_because(|| cause),
+            None => refusal,
         }
     }
 

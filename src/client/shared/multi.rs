@@ -36,10 +36,17 @@ const MAX_LOCKS: usize = 64;
 #[must_use = "if unused the locks are released immediately"]
 #[clippy::has_significant_drop]
 pub struct AllGuard<G = LockGuard> {
-    pub(super) guards: Vec<G>,
+    guards: Vec<G>,
 }
 
 impl<G: Borrow<LockGuard> + Into<LockGuard>> AllGuard<G> {
+    /// Combines [provisional](Locker::provisional) locks for the caller.
+    pub(super) fn hand_over(guards: Vec<G>) -> Self {
+        let all = Self { guards };
+        all.losses().for_each(LossSignal::hand_over);
+        all
+    }
+
     /// Returns the shortest [remaining validity](LockGuard::remaining) of the locks.
     #[must_use]
     pub fn remaining(&self) -> Duration {
@@ -261,6 +268,7 @@ impl Locker {
         // Checked first, so that the call does not wait for the earlier locks in vain.
         self.check_not_nested(names, &LockParams { wait, ..defaults }).await?;
 
+        let locker = self.provisional();
         let began = Instant::now();
         let mut held = Vec::<G>::new();
         // The next lock to acquire is the first one that is not in `held`.
@@ -270,7 +278,7 @@ impl Locker {
             // Only the first lock waits while the client has too many to renew. Partial sets could
             // otherwise use up that limit, and wait for each other.
             let params = LockParams { wait: left, ignores_load: !held.is_empty(), ..defaults };
-            let next = self.acquire_or_explain::<G>(name, &params).await;
+            let next = locker.acquire_or_explain::<G>(name, &params).await;
             held.push(next.map_err(|error| error.waited(began.elapsed()))?);
 
             // After the first lock, try the others concurrently. A call that cannot wait must not, because
@@ -278,7 +286,7 @@ impl Locker {
             let may_wait = began.elapsed() < wait;
             if held.len() == 1 && may_wait {
                 let rest = names.get(1..).unwrap_or_default();
-                held.extend(self.take_free_prefix::<G>(rest, defaults).boxed().await);
+                held.extend(locker.take_free_prefix::<G>(rest, defaults).boxed().await);
             }
 
             // Once the set is complete, extend the locks that have aged during the wait.
@@ -297,7 +305,7 @@ impl Locker {
                 held.clear();
             }
         }
-        Ok(AllGuard { guards: held })
+        Ok(AllGuard::hand_over(held))
     }
 
     /// Tries the locks concurrently, and keeps those before the first failure. The later ones are

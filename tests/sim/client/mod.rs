@@ -8,3 +8,4 @@ mod shared;
 mod leader;
 mod jobs;
 mod bursts;
+mod signals;

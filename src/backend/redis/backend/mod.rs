@@ -105,7 +105,8 @@ impl RedisBackend {
         // Shared state: the drivers record which lock was released to waiters of the older protocol v1, so
         // that this client's acquisitions let those waiters go first.
         let legacy_yield = Arc::default();
-        let common = Common::new(max_in_flight, node_timeout, drift, &legacy_yield, random);
+        let common =
+            Common::new(nodes.len(), max_in_flight, node_timeout, drift, &legacy_yield, random);
         let registry = Arc::new(NodeRegistry::new(
             fleet,
             millis(ttl),

@@ -94,7 +94,7 @@ impl Locker {
         let called = self.clock.now();
         let params = self.default_params().map_err(AcquireError::from)?;
         let slots = self.read_slots(name).map_err(AcquireError::from)?;
-        let reader = self.acquiring(READ_LOCK, name);
+        let reader = self.acquiring(READ_LOCK, name).provisional();
         let slot = gate.run_step(reader.take_slot(&slots, params.wait)).await;
         let slot = slot.ok_or(DowngradeFailure::Lost)??;
 
@@ -102,6 +102,7 @@ impl Locker {
         if slot.is_lost() {
             return Err(self.expired(&slot, &params, self.clock.now().since(called)).into());
         }
+        slot.loss().hand_over();
         Ok(slot)
     }
 }

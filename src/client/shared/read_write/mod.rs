@@ -117,7 +117,7 @@ impl Locker {
     pub async fn read(&self, name: &str) -> Result<LockGuard, AcquireError> {
         let slots = &self.read_slots(name)?;
         let params = self.default_params()?;
-        let locker = self.acquiring(READ_LOCK, name);
+        let locker = self.acquiring(READ_LOCK, name).provisional();
 
         let take_slot = async |wait: Duration| {
             let full = || format!("it already has {READ_SLOTS} readers, which is the limit");
@@ -168,7 +168,7 @@ impl Locker {
         let slots = &self.read_slots(name)?;
         let drain = |wait: Duration| self.drain(slots, wait).map_ok(|()| Keep::Gate);
         let params = self.default_params()?;
-        let locker = self.acquiring(WRITE_LOCK, name);
+        let locker = self.acquiring(WRITE_LOCK, name).provisional();
 
         // A reader that waited to write would hold the gate, and block all other readers.
         let slot_names: Vec<_> = slots.all().map(|slot| slots.lock_name(slot)).collect();
@@ -234,6 +234,7 @@ impl Locker {
             };
 
             if !guard.borrow().is_lost() {
+                guard.borrow().loss().hand_over();
                 return Ok(guard);
             }
             if timeout.left().is_zero() {

@@ -58,7 +58,11 @@ impl Locker {
         let params = LockParams { ignores_load: true, ..self.default_params()? };
         let slots = Slots::new(name, permits, params)?;
         check_count("the number of requested permits", wanted, permits)?;
-        self.acquiring("permits of", name).collect_permits(&slots, wanted).boxed().await
+        self.acquiring("permits of", name)
+            .provisional()
+            .collect_permits(&slots, wanted)
+            .boxed()
+            .await
     }
 
     /// Acquires the gate, and collects `wanted` permits under it. Starts over if the gate or a permit
@@ -102,7 +106,7 @@ impl Locker {
                     join_all(guards.iter().map(|guard| guard.refresh(&params))).await;
 
                     let Some(lost) = guards.iter().find(|guard| guard.is_lost()) else {
-                        return Ok(AllGuard { guards });
+                        return Ok(AllGuard::hand_over(guards));
                     };
                     self.expired(lost, &params, elapsed())
                 }

@@ -9,6 +9,7 @@ mod polling;
 mod soak;
 mod jitter;
 mod standbys;
+mod overruns;
 
 use std::{
     convert::Infallible,

@@ -1,0 +1,29 @@
+//! Reports the releases of a worker that is dropped with its runtime.
+
+use super::Worker;
+use crate::backend::redis::{driver::Message, protocol::Node};
+
+/// Borrows the worker for as long as its event loop runs.
+pub(super) struct Interruptible<'a, N: Node> {
+    pub(super) worker: &'a mut Worker<N>,
+    pub(super) has_finished: bool,
+}
+
+impl<N: Node> Drop for Interruptible<'_, N> {
+    fn drop(&mut self) {
+        if self.has_finished {
+            return;
+        }
+
+        let Worker { queue, pending_releases, common, admission, .. } = &mut *self.worker;
+        // The handle reports any later release.
+        queue.close();
+        let mut has_releases = pending_releases.len() > 0;
+        while let Ok(message) = queue.try_recv() {
+            has_releases |= matches!(message, Message::Release { .. });
+        }
+        if has_releases {
+            common.exit_log.missed_by(admission.index);
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Warns of a run that lasts longer than the time between two occurrences.
+//!
+//! Some jobs always do. After a warning, the next one therefore needs a run that is twice as long,
+//! or waits for a day.
+
+use std::{convert::Infallible, time::Duration};
+
+use tokio::time::sleep;
+
+use super::{MAX_SLEEP, Scheduler};
+use crate::runtime::Moment;
+
+const REPEAT_AFTER: Duration = Duration::from_secs(24 * 3600);
+
+/// A run that was in progress at some time.
+#[derive(Clone, Copy)]
+pub(super) struct Overrun {
+    at: Moment,
+    running_for: Duration,
+}
+
+impl Overrun {
+    fn deserves_warning(self, last_reported: Option<Self>) -> bool {
+        let Some(last) = last_reported else { return true };
+        self.running_for >= last.running_for.saturating_mul(2)
+            || self.at.since(last.at) >= REPEAT_AFTER
+    }
+}
+
+impl Scheduler<'_> {
+    /// Watches a run that starts now.
+    pub(super) async fn report_overrun(&self, began: Moment) -> Infallible {
+        // A manual or late run can start just before an occurrence, so it too gets a whole interval.
+        let occurrence = self.schedule.current(self.now());
+        let interval = occurrence.left(occurrence.at);
+        loop {
+            sleep(interval.min(MAX_SLEEP)).await;
+            let at = self.locker.clock.now();
+            let overrun = Overrun { at, running_for: at.since(began) };
+            if overrun.running_for <= interval
+                || !overrun.deserves_warning(*self.last_overrun.lock())
+            {
+                continue;
+            }
+
+            *self.last_overrun.lock() = Some(overrun);
+            tracing::warn!(
+                job = self.name,
+                running_for_s = overrun.running_for.as_secs(),
+                "the run has outlasted its next occurrence, and no replica can start another; if it is \
+                 stuck, revoke the job's lock, and limit later runs with max_hold"
+            );
+        }
+    }
+}

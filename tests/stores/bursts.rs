@@ -1,5 +1,8 @@
 //! Bursts of calls on a store of limited capacity, in virtual time.
 
+use futures::future::join_all;
+use tokio::time::sleep;
+
 use crate::{
     limited::{Limited, Shape},
     support::{
@@ -8,15 +11,37 @@ use crate::{
     },
 };
 
+const SHAPE: Shape = Shape { writers: 1, batch: 1, commit: MS(10), declared: 4 };
+
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn no_burst_delays_a_renewal() {
     for burst in Burst::matrix(500) {
-        let shape = Shape { writers: 1, batch: 1, commit: MS(10), declared: 4 };
-        let (store, locker) = Limited::connect(shape).await;
+        let (store, locker) = Limited::connect(SHAPE).await;
         let report = Box::pin(burst.run(&locker, &store.client().await)).await;
 
         assert!(report.least_validity > SECS(3), "{burst:?}: {:?}", report.least_validity);
         assert_eq!(report.unexplained_error(), None, "{burst:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn burst_of_sets_that_stay_held_loses_no_lock() {
+    for are_permits in [false, true] {
+        let (_store, locker) = Limited::connect(SHAPE).await;
+        let calls = (0..400).map(|n| {
+            let locker = locker.clone();
+            tokio::spawn(async move {
+                if are_permits {
+                    return locker.permits(&n.to_string(), 8, 8).await;
+                }
+                locker.acquire_all((0..8).map(|lock| format!("{n}:{lock}"))).await
+            })
+        });
+        let sets: Vec<_> = join_all(calls).await.into_iter().flat_map(Result::unwrap).collect();
+
+        sleep(SECS(20)).await;
+        assert!(!sets.is_empty() && sets.iter().all(|set| !set.is_lost()), "{} sets", sets.len());
     }
 }

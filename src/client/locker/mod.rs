@@ -123,6 +123,8 @@ pub struct Locker {
     /// Limits the concurrent tries of `acquire_all`. A call that is not polled keeps its permits, so
     /// no task may wait for one.
     pub(super) set_tries: Arc<Semaphore>,
+    /// Lets one set of locks exceed the limit on held locks.
+    pub(super) overdraft: Arc<Semaphore>,
     pub(super) startup: Arc<Startup>,
     pub(super) job_poller: Arc<Poller<States>>,
     pub(super) lock_poller: Arc<Poller<PolledLock>>,
@@ -164,6 +166,7 @@ impl Locker {
             fan_out: Arc::new(Semaphore::new(backend.max_fan_out())),
             searches: Arc::new(Semaphore::new(backend.max_fan_out())),
             set_tries: Arc::new(Semaphore::new(backend.max_fan_out())),
+            overdraft: Arc::new(Semaphore::new(1)),
             job_poller: Arc::new(jobs),
             lock_poller: Arc::new(locks),
             backend,

@@ -6,6 +6,7 @@ use futures::{FutureExt, StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::overdraft::Overdraft;
 use crate::{
     backend::loss::LossSignal,
     client::{
@@ -37,12 +38,13 @@ const MAX_LOCKS: usize = 64;
 #[clippy::has_significant_drop]
 pub struct AllGuard<G = LockGuard> {
     guards: Vec<G>,
+    _overdraft: Overdraft,
 }
 
 impl<G: Borrow<LockGuard> + Into<LockGuard>> AllGuard<G> {
     /// Combines [provisional](Locker::provisional) locks for the caller.
-    pub(super) fn hand_over(guards: Vec<G>) -> Self {
-        let all = Self { guards };
+    pub(super) fn hand_over(guards: Vec<G>, overdraft: Overdraft) -> Self {
+        let all = Self { guards, _overdraft: overdraft };
         all.losses().for_each(LossSignal::hand_over);
         all
     }
@@ -271,6 +273,7 @@ impl Locker {
         let locker = self.provisional();
         let began = Instant::now();
         let mut held = Vec::<G>::new();
+        let mut overdraft = Overdraft::default();
         // The next lock to acquire is the first one that is not in `held`.
         while let Some(name) = names.get(held.len()) {
             let left = wait.saturating_sub(began.elapsed());
@@ -289,6 +292,17 @@ impl Locker {
                 held.extend(locker.take_free_prefix::<G>(rest, defaults).boxed().await);
             }
 
+            if let [_, .., latest] = held.as_slice() {
+                if let Err(error) = overdraft.check(self, latest.borrow(), &defaults) {
+                    let name = latest.borrow().resource().to_owned();
+                    held.clear();
+                    if !self.has_headroom_within(&name, wait.saturating_sub(began.elapsed())).await
+                    {
+                        return Err(error.waited(began.elapsed()));
+                    }
+                }
+            }
+
             // Once the set is complete, extend the locks that have aged during the wait.
             if held.len() == names.len() {
                 let all_but_newest = held.iter().rev().skip(1).map(G::borrow);
@@ -305,7 +319,7 @@ impl Locker {
                 held.clear();
             }
         }
-        Ok(AllGuard::hand_over(held))
+        Ok(AllGuard::hand_over(held, overdraft))
     }
 
     /// Tries the locks concurrently, and keeps those before the first failure. The later ones are

@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 
+use futures::future::join_all;
 use tokio::{runtime::Handle, time};
 
 use super::*;
@@ -178,4 +179,17 @@ async fn long_outage_causes_at_most_three_connections_per_second() {
     assert!((1..=3 * seconds).contains(&opened), "{opened} connections in {seconds} s");
     proxy.pass();
     timeout(LIMIT, waiters).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn calls_that_time_out_in_the_clients_queue_name_the_overload() {
+    let server = Postgres::start();
+    let proxy = Proxy::start(server.port());
+    let locker = Locker::open(&url_of(proxy.port())).await.unwrap();
+    proxy.delay(Duration::from_millis(250));
+
+    let results = join_all((0..2_000).map(|_| locker.holder("r"))).await;
+    let error = results.last().unwrap().as_ref().unwrap_err();
+    assert!(error.to_string().contains("overloaded"), "{error}");
 }

@@ -241,7 +241,7 @@ impl Driver {
         for request in self.queued.drain(..size) {
             if let Some(cause) = request.call.headroom.as_deref().and_then(Headroom::refusal) {
                 request.reply_to.send(Err(cause)).ok();
-            } else if !request.reply_to.is_closed() {
+            } else if !request.reply_to.is_closed() && request.call.leave_queue() {
                 batch.push(request);
             }
         }

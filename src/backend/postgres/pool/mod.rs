@@ -20,7 +20,10 @@ mod driver;
 use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     str::FromStr,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -73,6 +76,8 @@ pub(super) struct Call {
     timeout: Duration,
     /// For an acquisition, the headroom that it needs when it leaves the queue.
     headroom: Option<Arc<Headroom>>,
+    /// Set by the driver before it sends the call, or by a caller that gives up before then.
+    has_left_queue: Arc<AtomicBool>,
 }
 
 impl Call {
@@ -87,6 +92,7 @@ impl Call {
             is_optional: false,
             timeout: REQUEST_TIMEOUT,
             headroom: None,
+            has_left_queue: Arc::default(),
         }
     }
 
@@ -103,6 +109,11 @@ impl Call {
     /// Uses the connection that serves `lock`, without sharing the failures that concern only that lock.
     pub(super) fn beside(self, lock: &Bytea) -> Self {
         Self { queue: queue_index(Some(lock)), ..self }
+    }
+
+    /// Returns `false` if the driver or the caller has already done so.
+    fn leave_queue(&self) -> bool {
+        !self.has_left_queue.swap(true, Ordering::Relaxed)
     }
 
     /// Uses the connection for renewals.
@@ -244,9 +255,16 @@ impl Pool {
 
         let mut is_repeated = false;
         loop {
-            let result = timeout(outer_timeout, self.submit(call.clone()))
-                .await
-                .map_err(|_| NodeFailure::Timeout { after: outer_timeout })?;
+            call.has_left_queue = Arc::default();
+            let in_flight = self.in_flight.counter(Class::Acquire).load(Ordering::Relaxed);
+            let Ok(result) = timeout(outer_timeout, self.submit(call.clone())).await else {
+                // `Overloaded` promises that the call has not run, and never will.
+                let was_behind_others = in_flight > MAX_BATCH && !call.is_reserved;
+                if was_behind_others && !is_repeated && call.leave_queue() {
+                    return Err(NodeFailure::Overloaded { in_flight });
+                }
+                return Err(NodeFailure::Timeout { after: outer_timeout });
+            };
             match result.unwrap_or(Err(NodeFailure::ShutDown)) {
                 Err(NodeFailure::Disconnected { .. }) if !is_repeated => {
                     is_repeated = true;

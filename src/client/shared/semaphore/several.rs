@@ -4,14 +4,17 @@
 //! therefore holds some permits while it waits for others, which rules out a deadlock. It keeps
 //! each permit that it gets, so callers of single permits cannot starve it.
 
-use futures::{
-    FutureExt,
-    future::{join_all, try_join_all},
-};
+use futures::{FutureExt, TryStreamExt, future::join_all, stream::FuturesUnordered};
 
 use crate::client::guard::spans::IfHeld;
 use crate::{
-    client::{guard::LockGuard, locker::Locker, shared::multi::AllGuard, slots::Slots},
+    backend::headroom,
+    client::{
+        guard::LockGuard,
+        locker::Locker,
+        shared::{multi::AllGuard, overdraft::Overdraft},
+        slots::Slots,
+    },
     types::{AcquireError, LockParams, options::check_count},
 };
 
@@ -91,14 +94,15 @@ impl Locker {
                 })?;
 
             // 2. Collect the permits while the gate is valid.
-            let requests = try_join_all((0..wanted).map(|_| self.take_slot(slots, left())));
+            let requests = self.take_slots(slots, wanted, LockParams { wait: left(), ..params });
             let loss = match gate.run_step(requests).await {
                 None => self.expired(&gate, &params, elapsed()),
+                Some(Err(error)) if headroom::is_refusal(&error) => error.waited(elapsed()),
                 Some(Err(error)) => {
                     let cause = || format!("fewer than {wanted} permits are free");
                     return Err(error.waited(elapsed()).held_because(cause));
                 }
-                Some(Ok(mut guards)) => {
+                Some(Ok((mut guards, overdraft))) => {
                     guards.sort_by(|a, b| a.resource().cmp(b.resource()));
 
                     // 3. Release the gate, and extend the permits, which have aged during the wait.
@@ -106,17 +110,36 @@ impl Locker {
                     join_all(guards.iter().map(|guard| guard.refresh(&params))).await;
 
                     let Some(lost) = guards.iter().find(|guard| guard.is_lost()) else {
-                        return Ok(AllGuard::hand_over(guards));
+                        return Ok(AllGuard::hand_over(guards, overdraft));
                     };
                     self.expired(lost, &params, elapsed())
                 }
             };
 
-            // 4. The gate or a permit was lost. Start over if any time is left.
+            // 4. The gate or a permit was lost, or the client is at its limit on held locks. Start over
+            //    if any time is left.
             if left().is_zero() {
                 return Err(self.explain(loss, &gate_name));
             }
-            tracing::debug!(lock = slots.name, "collecting the permits again after a loss");
+            tracing::debug!(lock = slots.name, "collecting the permits again");
         }
+    }
+
+    /// Takes `wanted` slots concurrently, each within `params.wait`.
+    async fn take_slots(
+        &self,
+        slots: &Slots,
+        wanted: usize,
+        params: LockParams,
+    ) -> Result<(Vec<LockGuard>, Overdraft), AcquireError> {
+        let mut requests: FuturesUnordered<_> =
+            (0..wanted).map(|_| self.take_slot(slots, params.wait)).collect();
+        let mut guards = Vec::new();
+        let mut overdraft = Overdraft::default();
+        while let Some(guard) = requests.try_next().await? {
+            overdraft.check(self, &guard, &params)?;
+            guards.push(guard);
+        }
+        Ok((guards, overdraft))
     }
 }

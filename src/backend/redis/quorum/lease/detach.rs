@@ -105,14 +105,14 @@ impl Lease {
         name: &str,
         keep_for: Duration,
     ) -> Result<Ticket, DetachError> {
-        let _permit = self.quorum().ticket_permit(key).await;
+        let quorum = self.quorum();
+        let _permit = quorum.ticket_permit(key).await;
 
         // Renew first, so that the ticket can list as many nodes as possible.
         if self.gather_votes().await == Some(Ownership::Gone) {
             return Err(DetachError::Lost);
         }
 
-        let quorum = self.quorum();
         let id = TicketId::new(OwnerId::of_bits(quorum.random.bits()));
         let expires_ms = quorum.registry.server_unix_ms().saturating_add(millis(keep_for));
         let votes = self.end_for_detach(&quorum)?;

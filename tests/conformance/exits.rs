@@ -26,7 +26,7 @@ fn check(store: &impl Store) {
     assert_eq!(warnings(store, "kept", async |_, guard| guard), 1);
     assert_eq!(warnings(store, "released", async |_, guard| guard.release().await.unwrap()), 0);
     let refused = async |locker: &Locker, guard: LockGuard| {
-        guard.detach(LIMIT).await.unwrap();
+        let _ticket = guard.detach(LIMIT).await.unwrap();
         locker.try_acquire("refused").await.unwrap_err();
     };
     assert_eq!(warnings(store, "refused", refused), 0);

@@ -136,7 +136,7 @@ async fn blocked_check_warns_once_and_keeps_waiting() {
     tokio::join!(
         async { begin(&pool, "a", token(2)).await.unwrap().commit().await.unwrap() },
         async {
-            postgres::begin(&mut client, "a", token(2)).await.unwrap().commit().await.unwrap()
+            postgres::begin(&mut client, "a", token(2)).await.unwrap().commit().await.unwrap();
         },
         async {
             eventually_async("the warnings", LIMIT, || logs.messages().len() == 2).await;

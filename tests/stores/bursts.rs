@@ -1,5 +1,7 @@
 //! Bursts of calls on a store of limited capacity, in virtual time.
 
+use std::time::Duration;
+
 use futures::future::join_all;
 use tokio::time::sleep;
 
@@ -11,7 +13,7 @@ use crate::{
     },
 };
 
-const SHAPE: Shape = Shape { writers: 1, batch: 1, commit: MS(10), declared: 4 };
+const SHAPE: Shape = Shape { writers: 1, batch: 1, commit: Duration::from_millis(10), declared: 4 };
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]

@@ -2,7 +2,6 @@
 
 use std::pin::pin;
 
-use futures::future::join_all;
 use tokio::{runtime::Handle, time};
 
 use super::*;

@@ -19,8 +19,8 @@ pub const LIMIT: Duration = Duration::from_secs(20);
 /// Half the default TTL. Bounds a wait whose condition would also be met by an expiry or by the end
 /// of a quarantine.
 pub const HALF_TTL: Duration = Duration::from_secs(5);
-/// A node timeout that a healthy server meets on a busy machine.
-pub const GENEROUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// A node timeout that a healthy server meets although the machine pauses for 3 s. It fits a TTL of 4 s.
+pub const GENEROUS_TIMEOUT: Duration = Duration::from_millis(3_900);
 
 /// The pause before a condition is evaluated again, after a wait of `elapsed` so far.
 ///

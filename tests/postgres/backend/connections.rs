@@ -118,7 +118,8 @@ async fn repeated_grant_keeps_its_token_and_a_late_release_spares_the_next() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn blocked_calls_do_not_delay_renewals() {
-    let (server, locker) = start().await;
+    let server = Postgres::start();
+    let locker = connect(server.port()).await;
     let short = locker.with_options(ttl(2));
     let guard = short.acquire("a").await.unwrap();
     let names: Vec<String> = (0..30).map(|index: u32| index.to_string()).collect();

@@ -38,7 +38,8 @@ async fn release_finds_a_waiter_whose_position_is_still_committing() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn waiters_for_a_blocked_row_do_not_starve_other_names() {
-    let (server, locker) = start().await;
+    let server = Postgres::start();
+    let locker = connect(server.port()).await;
     let _expiring = locker.with_options(ttl(2)).acquire("a").await.unwrap();
     let admin = server.connect().await;
     admin.batch_execute("BEGIN; SELECT FROM quorumlock.locks FOR UPDATE").await.unwrap();

@@ -39,7 +39,7 @@ use tokio::{
 use crate::support::{
     Proxy,
     postgres::{Postgres, url_of},
-    timing::{HOUR, LIMIT, SECOND},
+    timing::{GENEROUS_TIMEOUT, HOUR, LIMIT, SECOND},
 };
 
 /// The TTL exceeds [`LIMIT`], so that expiry cannot hide a missing release.
@@ -58,8 +58,8 @@ async fn connect(port: u16) -> Locker {
 
 async fn start() -> (Postgres, Locker) {
     let server = Postgres::start();
-    let locker = connect(server.port()).await;
-    (server, locker)
+    let builder = builder(&url_of(server.port())).node_timeout(GENEROUS_TIMEOUT);
+    (server, builder.connect().await.unwrap())
 }
 
 async fn start_with_proxy() -> (Postgres, Proxy, Locker) {

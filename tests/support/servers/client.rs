@@ -9,9 +9,9 @@ use super::{
     timing::{GENEROUS_TIMEOUT, LIMIT},
 };
 
-/// A builder for empty servers, with a node timeout that tolerates a busy machine.
+/// A builder for empty servers, with timeouts that tolerate a busy machine.
 pub fn builder() -> LockerBuilder {
-    Locker::builder().new_fleet().node_timeout(GENEROUS_TIMEOUT)
+    Locker::builder().new_fleet().node_timeout(GENEROUS_TIMEOUT).connect_timeout(LIMIT)
 }
 
 /// Connects, and waits until all nodes vote instead of only a quorum.

@@ -115,6 +115,8 @@ impl Etcds {
                 ["--initial-advertise-peer-urls", &peer],
                 ["--listen-client-urls", &client],
                 ["--advertise-client-urls", &client],
+                // The default cost makes each login take most of a request's timeout under load.
+                ["--bcrypt-cost", "4"],
             ];
             let arguments = arguments.as_flattened().iter().chain(more);
             let arguments = arguments.map(ToString::to_string).collect();

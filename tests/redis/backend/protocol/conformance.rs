@@ -7,6 +7,7 @@ use quorumlock::node::redis::RedisNode;
 use crate::support::{
     Server,
     conformance::{World, conformance_tests},
+    timing::LIMIT,
 };
 
 pub(crate) struct RealWorld {
@@ -17,7 +18,7 @@ pub(crate) struct RealWorld {
 impl RealWorld {
     pub(crate) fn start() -> Self {
         let server = Server::start();
-        let node = RedisNode::from_url(&server.url(), Duration::from_secs(2)).expect("a good URL");
+        let node = RedisNode::from_url(&server.url(), LIMIT).expect("a good URL");
         Self { server, node }
     }
 }

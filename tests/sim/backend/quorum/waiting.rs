@@ -459,6 +459,7 @@ async fn request_read_late_does_not_hand_off_a_renewed_lock() {
 // would offer the vote that the later one obtained.
 #[tokio::test(start_paused = true)]
 async fn resent_request_does_not_hand_off_a_held_lock() {
+    let mut has_acquired = false;
     // The timing of the penultimate request is random. The last request either also waits for the
     // scripts or finds them loaded by another client.
     for (end, are_loaded) in (800..1_050).step_by(10).flat_map(|end| [(end, false), (end, true)]) {
@@ -492,9 +493,11 @@ async fn resent_request_does_not_hand_off_a_held_lock() {
         sleep(MS(200)).await;
         let has_it = first.as_ref().is_ok_and(|guard| !guard.is_lost());
         assert!(!has_it || !second.is_finished(), "two holders: {end}, {are_loaded}");
+        has_acquired |= has_it;
         second.abort();
         drop(held);
     }
+    assert!(has_acquired, "no round tested exclusion");
 }
 
 #[tokio::test(start_paused = true)]

@@ -59,10 +59,8 @@ impl Cluster {
         }
         for (index, server) in servers.iter().enumerate() {
             server.ok(&["CLUSTER", "SET-CONFIG-EPOCH", &(index + 1).to_string()]);
-            for other in &servers[..index] {
-                server.ok(&["CLUSTER", "MEET", "127.0.0.1", &other.port().to_string()]);
-            }
         }
+        wait_for("the nodes to meet", || introduce(&servers));
         for (replica, master) in servers[shards..].iter().zip(&servers) {
             wait_for("the replica to discover its master", || {
                 replica.command(&["CLUSTER", "REPLICATE", &id(master)])
@@ -160,6 +158,20 @@ impl Deployment for Cluster {
                     .all(|server| self.is_settled(server) && self.report(server) == master)
         });
     }
+}
+
+/// Sends `MEET` to each node for the nodes that it does not know, and returns whether there were none.
+/// A node abandons a handshake after the Cluster's node timeout, so one `MEET` may not be enough.
+fn introduce(servers: &[Server]) -> bool {
+    let mut have_all_met = true;
+    for server in servers {
+        let known = text(server, "NODES");
+        for other in servers.iter().filter(|other| !known.contains(&id(other))) {
+            server.ok(&["CLUSTER", "MEET", "127.0.0.1", &other.port().to_string()]);
+            have_all_met = false;
+        }
+    }
+    have_all_met
 }
 
 /// An unfinished migration of the lock slot.

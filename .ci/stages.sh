@@ -26,6 +26,7 @@ run_stage() {
 # Uses only fixed seeds and locked dependencies, so that the same code gets the same verdict.
 stage_gate() {
     create_scratch
+    step cargo test --locked --quiet 2>&1 | tee "$scratch/plain"
     step tests/run 2>&1 | tee "$scratch/default"
 
     # The lints use the time in which the slow tier waits for servers. The delay lets the tests take
@@ -36,6 +37,7 @@ stage_gate() {
     cat "$scratch/lint"
     step env SEED=1 cargo test --locked --all-features --test chaos
 
+    grep '^test result' "$scratch/plain" || true
     grep -hE '^ +Summary|^tests/run: (rounds|checks|left out|PASSED)|^    [^ ]+: needs ' "$scratch/default" "$scratch/slow" || true
 }
 

@@ -25,12 +25,17 @@ impl Machine {
         for suite in ["redis", "cli", "stores", "chaos"] {
             fs::write(dir.join(format!("tests/{suite}/main.rs")), "").unwrap();
         }
-        let scripts = ["tests/run", "tests/support/dependencies.sh", "tests/support/selection.sh"];
+        let scripts = [
+            "tests/run",
+            "tests/support/dependencies.sh",
+            "tests/support/pauses.sh",
+            "tests/support/selection.sh",
+        ];
         for file in scripts.into_iter().chain(["Cargo.toml"]) {
             fs::copy(root().join(file), dir.join(file)).unwrap();
         }
         let path = env::var_os("PATH").unwrap();
-        for tool in ["bash", "dirname", "awk", "mktemp", "rm", "sed", "wc"] {
+        for tool in ["bash", "dirname", "awk", "mktemp", "rm", "sed", "sleep", "wc"] {
             let found =
                 env::split_paths(&path).map(|dir| dir.join(tool)).find(|file| file.exists());
             symlink(found.expect(tool), dir.join("bin").join(tool)).unwrap();
@@ -145,19 +150,26 @@ fn missing_dependency_is_never_a_full_pass() {
 }
 
 #[test]
-fn quick_run_installs_nothing_and_says_what_it_left_out() {
-    for cargo in ["", r#"[ "$1" != nextest ]"#] {
-        let machine = Machine::without(&PROGRAMS);
-        machine.stub("id", "echo 0");
-        machine.stub("cargo", cargo);
-        let text = machine.run(&["--quick"], &[], 0);
-        assert_contains(&text, &["--lib --bins --test it --test sim", "certificate", "left out: "]);
-        assert!(!text.contains("apt-get") && !text.contains("--all-features"), "{text}");
-        assert!(text.ends_with("PASSED: quick tests\n"), "{text}");
-
-        machine.stub("cargo", "exit 101");
-        assert!(machine.run(&["--quick"], &[], 101).ends_with("FAILED with status 101\n"));
-    }
+fn failed_run_reports_the_longest_pause_and_clock_step() {
+    let machine = Machine::without(&[]);
+    fs::create_dir(machine.0.path().join("proc")).unwrap();
+    fs::write(machine.0.path().join("proc/uptime"), "10.0 0\n").unwrap();
+    // The machine pauses during the second reading, and the clock steps back before the fourth.
+    let date = r"echo >>readings
+        case $(($(wc -l <readings))) in
+            1) echo 1000.0 ;;
+            2) echo 13.2 0 >proc/uptime; echo 1003.2 ;;
+            3) echo 1003.2 ;;
+            4) echo 1001.2 ;;
+            *) echo 1001.2; : >sampled ;;
+        esac";
+    machine.stub("date", date);
+    let cargo = r#"[ "$2" = run ] || exit 0
+        until [ -e sampled ] || [ $((tries += 1)) -gt 600 ]; do sleep 0.1; done
+        exit 100"#;
+    machine.stub("cargo", cargo);
+    let text = machine.run(&[], &[], 100);
+    assert_contains(&text, &["pause of the machine: 3.0 s; largest clock step: 2.0 s"]);
 }
 
 #[test]

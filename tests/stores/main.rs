@@ -33,15 +33,18 @@ mod ordinary;
 mod memory;
 mod polling;
 mod job_writes;
-#[cfg(all(feature = "conformance", any(feature = "mysql", feature = "sqlite")))]
+#[cfg(all(
+    feature = "conformance",
+    any(all(feature = "mysql", feature = "server-tests"), feature = "sqlite")
+))]
 mod sql;
 #[cfg(all(feature = "conformance", feature = "sqlite"))]
 mod sqlite;
-#[cfg(all(feature = "conformance", feature = "mysql"))]
+#[cfg(all(feature = "conformance", feature = "mysql", feature = "server-tests"))]
 mod mysql;
-#[cfg(all(feature = "cli", feature = "mysql", feature = "sqlite"))]
+#[cfg(all(feature = "cli", feature = "mysql", feature = "server-tests", feature = "sqlite"))]
 mod cli;
-#[cfg(all(feature = "mysql", feature = "sqlite"))]
+#[cfg(all(feature = "mysql", feature = "server-tests", feature = "sqlite"))]
 mod withdrawals;
 
 use test_support::{self as support, logs};

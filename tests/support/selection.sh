@@ -137,24 +137,3 @@ run_each_suite() {
     done
     return "$status"
 }
-
-# Runs the suites that need neither a server nor a long search.
-run_quick_tests() {
-    local status=0
-    # shellcheck disable=SC2034 # `find_missing` reads it
-    dependencies="protoc openssl"
-    # shellcheck disable=SC2034 # `report_skipped` reads it
-    cause="--quick installs nothing"
-    find_missing
-
-    if cargo nextest --version >/dev/null 2>&1; then
-        run_nextest --no-fail-fast --lib --bins --test it --test sim || status=$?
-    else
-        run_suite quick --lib --bins --test it --test sim || status=$?
-    fi
-
-    report_skipped
-    say "left out: the slow tier, the suites that use servers or SQLite, the fault search and the doctests"
-    if [[ $status == 0 ]]; then say "PASSED: quick tests"; else say "FAILED with status $status"; fi
-    return "$status"
-}

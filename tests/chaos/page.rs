@@ -34,6 +34,7 @@ pub(crate) fn render(totals: &BTreeMap<String, Total>, findings: &str) -> String
         1 => "1 violation".to_owned(),
         count => format!("{count} violations"),
     };
+    let excused = excused_on_real_servers(totals);
     let deployments = deployments(totals);
     let transfers = grouped(all.transfers.try_into().unwrap());
     let causes = causes(&all);
@@ -46,16 +47,17 @@ pub(crate) fn render(totals: &BTreeMap<String, Total>, findings: &str) -> String
 <!-- Generated as \"Releasing\" in CONTRIBUTING.md describes. Edit tests/chaos/page.rs instead. -->
 
 The fault search kills, pauses and partitions servers and clients while they contend for locks, and then checks their history against the [guarantees](guarantees.md).
-The latest searches ran {schedules} *schedules*, of which {real} used real servers, and found {violations}. [Findings](#findings) gives the cause of every violation that can still occur.
+The latest searches ran {schedules} *schedules*, of which {real} used real servers, and found {violations}. [Findings](#findings) gives the cause of every known violation that can still occur.
+That count omits what the manual allows during a fault. Besides [second holders](#faults-that-gave-two-holders), the checker excused {excused} on real servers.
 A search cannot prove that no bug remains, and this one covers no hosted service, so [verify your own deployment](operations.md#verifying-a-deployment).
 
 ## Deployments
 
-| Deployment | Version | Minutes | Faults met | Contended grants | Kills | [Rejected writes](#the-ledger) | Violations | Longest recovery |
-|---|---|--:|--:|--:|--:|--:|--:|--:|
+| Deployment | Version | Minutes | Faults met | Contended grants | Kills | [Rejected writes](#the-ledger) | Violations |
+|---|---|--:|--:|--:|--:|--:|--:|
 {deployments}
 In a release, each deployment must meet every kind of fault that it declares at least once. With a released client, it runs only one schedule. Simulated minutes are virtual.
-A grant is contended if another client requested the lock while it was held. Kills are the crashes of servers and clients, without those that are part of another fault. A recovery lasts from the end of the faults until every client has acquired a lock, and is measured only in schedules with default settings. Schedules whose clients were starved of CPU count only if they failed.
+A grant is contended if another client requested the lock while it was held. Kills are the crashes of servers and clients, without those that are part of another fault. Schedules whose clients were starved of CPU count only if they failed.
 
 ## Findings
 
@@ -64,7 +66,7 @@ A violation of exclusion, token order, the ledger, tickets or jobs blocks a rele
 {findings}
 ## The ledger
 
-The clients also move money between accounts, by a separate read and write under the lock, behind a [fence](guarantees.md#pauses-and-fencing-tokens). At the end, the total must be unchanged and every acknowledged transfer stored exactly once. This check has no excuses, even for clock jumps and forced releases, and a failure counts as a violation.
+The clients also move money between accounts, by a separate read and write under the lock, behind a [fence](guarantees.md#pauses-and-fencing-tokens). At the end, the total must be unchanged and every acknowledged transfer stored exactly once. This check has no excuses, even for clock jumps and forced releases, and a failure counts as a violation. The ledger's own storage meets no fault.
 It covered {transfers} transfers, and skips the schedules with a fault that lets tokens repeat: the restore of an etcd snapshot, and a restart under `trust_durability` that hides an eviction.
 
 On each real deployment, one schedule freezes a holder between its read and its write until the lock has passed on. On Consul, Kubernetes and ZooKeeper, the holder instead waits while its lock is freed. The fence must reject that write.
@@ -92,6 +94,26 @@ The others coincided with a fault that allows them. For example, a lock may expi
 This is one run of [`docker/chaos`](../docker/README.md#chaos-tests) on five containers. Below the faults, the summary marks any overlap in red, and labels the outages. The other rows show the holders of each lock, with one colour per client, and when each client could acquire a free lock.
 "
     )
+}
+
+fn excused_on_real_servers(totals: &BTreeMap<String, Total>) -> String {
+    let mut real = Summary::default();
+    for (_, total) in totals.iter().filter(|(name, _)| !is_simulated(name)) {
+        real.add(&total.summary);
+    }
+    format!(
+        "{} lost locks, {} repeated jobs, {} ended tickets and {} unordered tokens",
+        excused(&real, Rule::HolderSurvives),
+        excused(&real, Rule::JobRunsOnce),
+        excused(&real, Rule::TicketSurvives),
+        excused(&real, Rule::IncreasingTokens),
+    )
+}
+
+fn excused(summary: &Summary, rule: Rule) -> String {
+    let prefix = format!("{rule:?}: ");
+    let of_rule = summary.excuses.iter().filter(|(key, _)| key.starts_with(&prefix));
+    grouped(of_rule.map(|(_, count)| count).sum())
 }
 
 fn faults_met(total: &Total) -> String {
@@ -137,11 +159,7 @@ fn deployment(name: &str, total: &Total, faults: &str) -> String {
     let rejected = summary.stale_writes.try_into().unwrap();
     let counts = [summary.contended_grants, summary.kills, rejected, summary.violations];
     let counts = counts.map(grouped).join(" | ");
-    let recovery = match summary.longest_recovery.div_ceil(SECOND) {
-        0 => "not measured".to_owned(),
-        seconds => format!("{seconds} s"),
-    };
-    format!("| {name} | {version} | {minutes} | {faults} | {counts} | {recovery} |\n")
+    format!("| {name} | {version} | {minutes} | {faults} | {counts} |\n")
 }
 
 fn causes(all: &Summary) -> String {

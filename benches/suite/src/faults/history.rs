@@ -33,8 +33,6 @@ pub struct History(Mutex<Log>);
 pub struct Outcome {
     pub has_overlap: bool,
     pub lost: usize,
-    /// The lost updates of a counter that rejects a token below the largest that it has seen.
-    pub lost_with_fence: usize,
     pub failed: usize,
     pub longest_wait: Duration,
 }
@@ -74,18 +72,19 @@ impl History {
 
     /// # Panics
     ///
-    /// Panics unless each later holder had a larger token. The replay alone cannot show that, because a
-    /// fence loses no update with any distinct tokens.
+    /// Panics unless there were at least two holders, and each later one had a larger token.
+    pub fn assert_tokens_increase(&self) {
+        let tokens = &self.log().tokens;
+        assert!(tokens.len() >= 2, "too few holders to compare their tokens: {tokens:?}");
+        let do_tokens_increase = tokens.is_sorted_by(|earlier, later| earlier < later);
+        assert!(do_tokens_increase, "the tokens are out of order: {tokens:?}");
+    }
+
     pub fn outcome(&self) -> Outcome {
         let Log { events, tokens, failed, longest_wait } = &*self.log();
-        let has_tokens = tokens.iter().any(|token| *token != 0);
-        let do_tokens_increase = tokens.is_sorted_by(|earlier, later| earlier < later);
-        assert!(!has_tokens || do_tokens_increase, "the tokens are out of order: {tokens:?}");
-
         Outcome {
             has_overlap: has_overlap(events),
-            lost: lost_updates(events, &vec![0; tokens.len()]),
-            lost_with_fence: lost_updates(events, tokens),
+            lost: lost_updates(events, tokens.len()),
             failed: *failed,
             longest_wait: *longest_wait,
         }
@@ -117,26 +116,22 @@ fn has_overlap(events: &[Event]) -> bool {
     false
 }
 
-/// Replays the events on a fenced counter, and returns how many accepted writes its value lacks.
-fn lost_updates(events: &[Event], tokens: &[u64]) -> usize {
+/// Returns how many writes the counter's final value lacks.
+fn lost_updates(events: &[Event], sections: usize) -> usize {
     let mut counter = 0;
-    let mut fence = 0;
-    let mut accepted = 0;
-    let mut values = vec![0; tokens.len()];
+    let mut writes = 0;
+    let mut values = vec![0; sections];
     for event in events {
         match *event {
-            Event::Read { section } => {
-                fence = fence.max(tokens[section]);
-                values[section] = counter;
-            }
-            Event::Write { section } if tokens[section] >= fence => {
+            Event::Read { section } => values[section] = counter,
+            Event::Write { section } => {
                 counter = values[section] + 1;
-                accepted += 1;
+                writes += 1;
             }
-            Event::Write { .. } | Event::End => {}
+            Event::End => {}
         }
     }
-    accepted - counter
+    writes - counter
 }
 
 #[cfg(test)]
@@ -150,29 +145,26 @@ mod tests {
         drop(history.read(2));
         history.read(3).write();
         assert_eq!(history.outcome(), Outcome::default());
+        history.assert_tokens_increase();
     }
 
     #[test]
-    fn repeated_or_lower_token_fails_the_trial() {
-        for second_token in [2, 1] {
+    fn missing_repeated_or_lower_token_fails_the_trial() {
+        for tokens in [&[2][..], &[0, 0], &[2, 2], &[2, 1]] {
             let history = History::default();
-            history.read(2).write();
-            history.read(second_token).write();
-            assert!(std::panic::catch_unwind(|| history.outcome()).is_err());
+            for token in tokens {
+                history.read(*token).write();
+            }
+            assert!(std::panic::catch_unwind(|| history.assert_tokens_increase()).is_err());
         }
     }
 
     #[test]
-    fn late_write_loses_an_update_unless_its_token_is_lower() {
-        for (first_token, second_token, lost_with_fence) in [(1, 2, 0), (0, 0, 1)] {
-            let history = History::default();
-            let late = history.read(first_token);
-            history.read(second_token).write();
-            late.write();
-
-            let expected =
-                Outcome { has_overlap: true, lost: 1, lost_with_fence, ..Outcome::default() };
-            assert_eq!(history.outcome(), expected);
-        }
+    fn late_write_loses_an_update() {
+        let history = History::default();
+        let late = history.read(1);
+        history.read(2).write();
+        late.write();
+        assert_eq!(history.outcome(), Outcome { has_overlap: true, lost: 1, ..Outcome::default() });
     }
 }

@@ -33,7 +33,6 @@ pub const KINDS: [Kind; 3] = [Kind::Ours, Kind::Rslock, Kind::Distributed];
 /// 1 for a trial in which two clients were in their critical sections at once.
 pub const OVERLAP: Metric = Metric::new("overlap", "");
 pub const LOST: Metric = Metric::new("lost updates", "");
-pub const LOST_WITH_FENCE: Metric = Metric::new("lost updates with a fence", "");
 pub const FAILED: Metric = Metric::new("failed updates", "");
 pub const OUTAGE: Metric = Metric::new("longest wait", "s");
 
@@ -92,9 +91,6 @@ fn record(data: &mut Dataset, cell: Cell, outcomes: &[Outcome]) {
         data.add(NAME, &row, LOST, kind, outcome.lost as f64);
         data.add(NAME, &row, FAILED, kind, outcome.failed as f64);
         data.add(NAME, &row, OUTAGE, kind, outcome.longest_wait.as_secs_f64());
-        if kind == Kind::Ours {
-            data.add(NAME, &row, LOST_WITH_FENCE, kind, outcome.lost_with_fence as f64);
-        }
     }
 }
 

@@ -177,6 +177,12 @@ pub fn run(fault: Fault, nodes: usize) -> [Outcome; KINDS.len()] {
     } else {
         trial.disturb_a_holder();
     }
+
+    for (kind, history) in KINDS.iter().zip(&trial.histories) {
+        if *kind == Kind::Ours {
+            history.assert_tokens_increase();
+        }
+    }
     trial.histories.each_ref().map(History::outcome)
 }
 

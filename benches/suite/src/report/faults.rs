@@ -2,7 +2,7 @@
 
 use crate::{
     dataset::{Dataset, Metric},
-    faults::{self, FAILED, KINDS, LIMIT, LOST, LOST_WITH_FENCE, NAME, OUTAGE, OVERLAP},
+    faults::{self, FAILED, KINDS, LIMIT, LOST, NAME, OUTAGE, OVERLAP},
     locker::Kind,
 };
 
@@ -17,7 +17,7 @@ A holder reads a counter, and writes it 6 s later, which is before rslock's firs
 One more trial has no fault, but its work takes 12 s. Each client has one thread, and is frozen by blocking that thread.";
 
 const FENCE: &str = "\
-Only quorumlock issues fencing tokens, so only it has a column for them, which replays each trial on a counter that checks the token at every read and write. The fence does not prevent an overlap; it rejects the earlier holder's write.";
+Only quorumlock issues fencing tokens. A trial fails unless each later holder has a larger one. The counter does not check them; [`docker/chaos`](../docker/README.md#chaos-tests) tests a real fence.";
 
 const THIRD_LIBRARY: &str = "\
 distributed-lock-redis runs with `lost_token`, its default timeouts, scaled from its TTL of 30 s, and our retry loop, because it does not wait. \
@@ -60,15 +60,14 @@ fn table(data: &Dataset, kinds: &[Kind], is_shown: impl Fn(&str) -> bool) -> Opt
             continue;
         }
 
-        let fenced = total(data, &row, LOST_WITH_FENCE, Kind::Ours)?;
         let description = if previous_fault == Some(fault) { "" } else { fault.description() };
         previous_fault = Some(fault);
-        lines.push(format!("| {description} | {nodes} | {} | {fenced} |", cells.join(" | ")));
+        lines.push(format!("| {description} | {nodes} | {} |", cells.join(" | ")));
     }
 
     let names: Vec<_> = kinds.iter().map(|kind| kind.name()).collect();
     let head = format!(
-        "| Fault | Nodes | {} | Lost with quorumlock's fence |\n|---|--:|{}--:|",
+        "| Fault | Nodes | {} |\n|---|--:|{}",
         names.join(" | "),
         "--:|".repeat(kinds.len())
     );

@@ -77,9 +77,12 @@ fn method(data: &Dataset, runs: &[Run]) -> String {
         }
     }
     let minutes = first_runs.values().map(|run| run.seconds).sum::<f64>() / 60.0;
+    let measured = first_runs.len();
+    let all = crate::SCENARIOS.len();
     let mut text = format!(
-        "`benches/run` took {minutes:.0} minutes, in Cargo's default release profile. Except for \
-         contending clients, it uses a multi-threaded runtime. Results are medians of alternating \
+        "These results cover {measured} of the {all} scenarios of `benches/run`, and took \
+         {minutes:.0} minutes in Cargo's default release profile. Except for \
+         contending clients, they use a multi-threaded runtime. Results are medians of alternating \
          rounds, which `{FILE}` lists; `timeline` has one round per run. The command prints \
          further tables, including instruction counts, a third library and a comparison \
          with the previous release."

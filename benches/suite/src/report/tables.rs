@@ -4,7 +4,7 @@ use self::Column::{Named, Of, Ours, OwnRatio, Ratio};
 use crate::{
     bursts,
     concurrent_sql::UPDATE,
-    contention::{self, ACQUISITIONS, WAIT_P99},
+    contention::{self, ACQUISITIONS, WAIT_P50, WAIT_P99},
     counts::{self, INSTRUCTIONS},
     dataset::{Dataset, ETCD_SERVICE, Metric, OURS, with_unit},
     deployments, failing, held_locks, latency,
@@ -47,6 +47,8 @@ const ACQUIRE_VERSUS_RSLOCK: Column = Ratio("`acquire` × rslock", PAIRS, ACQUIR
 const CONTENTION: &[Column] = &[
     Ours(ACQUISITIONS),
     Ratio("× rslock", ACQUISITIONS, OURS, RSLOCK),
+    Ours(WAIT_P50),
+    Of(WAIT_P50, RSLOCK),
     Ours(WAIT_P99),
     Of(WAIT_P99, RSLOCK),
 ];

@@ -1,8 +1,9 @@
 //! A replicated axum service with fenced transfers, a leader task, a scheduled job, readiness and
 //! metrics endpoints, and graceful shutdown.
 //!
-//! Start any number of replicas, each with its own `LISTEN` address. The scheme of `LOCK_URL`
-//! selects the backend. The service creates its tables and three accounts, so use an empty database.
+//! Start any number of replicas, each with its own `LISTEN` address. `LOCK_URL` names Redis
+//! servers, or PostgreSQL with the `postgres` feature. For other servers, remove `existing_fleet()`.
+//! The service creates its tables and three accounts, so use an empty database.
 //!
 //! ```sh
 //! export LOCK_URL=redis://localhost DATABASE_URL=postgres://localhost/bank

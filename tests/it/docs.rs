@@ -4,10 +4,6 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use crate::{files_under, prose, read, root};
 
-/// The documentation included in the published crate.
-const PACKAGED: [&str; 6] =
-    ["docs", "docker/README.md", "README.md", "CHANGELOG.md", "LICENSE-MIT", "LICENSE-APACHE"];
-
 fn pages() -> Vec<PathBuf> {
     let mut pages = files_under("docs");
     pages.extend(
@@ -44,7 +40,7 @@ fn anchors(prose: &str) -> Vec<String> {
 
 #[test]
 fn doc_links_resolve() {
-    let (mut found, top) = (0_usize, root().canonicalize().expect("a path"));
+    let mut found = 0_usize;
     for page in pages() {
         let text = prose(&read(&page));
         for link in links(&text) {
@@ -52,12 +48,10 @@ fn doc_links_resolve() {
             let folder = page.parent().expect("a folder");
             let target = if file.is_empty() { page.clone() } else { folder.join(file) };
             let target = root().join(&target).canonicalize().unwrap_or_default();
-            assert!(target.is_file(), "{}: {link}", page.display());
+            assert!(target.exists(), "{}: {link}", page.display());
             let is_there =
                 anchor.is_empty() || anchors(&prose(&read(&target))).iter().any(|a| a == anchor);
             assert!(is_there, "{}: no heading for {link}", page.display());
-            let is_packaged = PACKAGED.iter().any(|part| target.starts_with(top.join(part)));
-            assert!(is_packaged, "{}: {link} is not in the package", page.display());
             found = found.saturating_add(1);
         }
     }

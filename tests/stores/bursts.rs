@@ -7,10 +7,7 @@ use tokio::time::sleep;
 
 use crate::{
     limited::{Limited, Shape},
-    support::{
-        bursts::Burst,
-        timing::{MS, SECS},
-    },
+    support::{bursts::Burst, timing::SECS},
 };
 
 const SHAPE: Shape = Shape { writers: 1, batch: 1, commit: Duration::from_millis(10), declared: 4 };

@@ -11,7 +11,7 @@ impl LockerBuilder {
     /// An empty prefix logs a warning, because metadata keys such as `max` can then overwrite application keys. To
     /// share locks with another library, use [`raw_lock_keys`](Self::raw_lock_keys).
     ///
-    #[doc = include_str!("key_prefix.md")]
+    /// `docs/backends/stored-data.md` lists the stored keys, and each backend's limit for the prefix.
     pub fn key_prefix(mut self, key_prefix: impl Into<String>) -> Self {
         self.key_prefix = Some(key_prefix.into());
         self

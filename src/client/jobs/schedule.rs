@@ -72,7 +72,7 @@ impl Schedule {
 
     /// Runs whenever a cron expression matches in an IANA time zone, such as `Europe/Berlin` or `UTC`.
     ///
-    #[doc = include_str!("cron.md")]
+    /// `docs/jobs.md` describes the full syntax, and the effects of daylight saving time and clock skew.
     ///
     /// # Errors
     ///

@@ -65,14 +65,7 @@ const POOL_REMEDY: &str = "from_pool renews few locks at once, so hold fewer loc
 /// Under load, up to 32 renewals, releases and acquisitions of recently used names share a statement
 /// and its commit. A row that another session has locked is skipped, and written on its own.
 ///
-/// This requires MySQL 8.0 or MariaDB 10.6, and a key of at most 512 bytes, including its prefix.
-/// Other writes use one statement each. To hold thousands of locks per client, use such a server, keep
-/// names short, and avoid [`from_pool`](Self::from_pool).
-///
-/// # Distant servers
-///
-/// If a round trip takes over 150 ms, set `connect_timeout` to 20 s. Above 250 ms, also raise
-/// `node_timeout` to 12 round trips, and the TTL to 40 round trips.
+/// `docs/backends/mysql.md` lists what that requires, and the settings for distant servers.
 ///
 /// # Replicas
 ///

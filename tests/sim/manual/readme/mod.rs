@@ -13,7 +13,7 @@ const README: &str = include_str!("../../../../README.md");
 
 #[test]
 fn api_documentation_starts_with_the_same_program() {
-    let program = README.split("```").nth(1).unwrap();
+    let program = README.split("```").find(|block| block.starts_with("rust")).unwrap();
     let lines =
         include_str!("../../../../src/lib.rs").lines().map_while(|line| line.strip_prefix("//!"));
     let page: Vec<_> = lines.map(|line| line.strip_prefix(' ').unwrap_or(line)).collect();

@@ -1,6 +1,7 @@
 //! Providers that evict keys without reporting their policy.
 
-use quorumlock::Locker;
+use futures::future::try_join_all;
+use quorumlock::{Locker, Once, RunError};
 
 use crate::{
     common::{run, single},
@@ -8,7 +9,7 @@ use crate::{
     support::{
         Server,
         checks::key,
-        eventually,
+        client, eventually,
         timing::{HOUR, LIMIT},
     },
 };
@@ -62,4 +63,28 @@ async fn first_client_that_mirrors_keeps_the_tickets() {
         connect(&after).await.resume(&ticket).await.unwrap().release().await.unwrap();
         assert!(server.exists("quorumlock:mirror"));
     }
+}
+
+#[tokio::test]
+async fn burst_of_jobs_mirrors_their_older_records() {
+    let server = Server::start();
+    let count_runs = async || {
+        let locker = client::builder().urls(&server.url()).connect().await.unwrap();
+        let job =
+            async |n| locker.once(&format!("job-{n}"), HOUR, async |_| Ok::<_, RunError>(())).await;
+        let results = try_join_all((0..100).map(job)).await.unwrap();
+        locker.shutdown().await;
+        results.iter().filter(|result| **result != Once::AlreadyRan).count()
+    };
+    assert_eq!(count_runs().await, 100);
+
+    run(&server, &["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]);
+    run(&server, &["CONFIG", "SET", "maxmemory", "100mb"]);
+    assert_eq!(count_runs().await, 0);
+
+    // As an eviction would.
+    for n in 0..100 {
+        assert_eq!(server.command(&["DEL", &format!("quorumlock:done:job-{n}")]).into_int(), 1);
+    }
+    assert_eq!(count_runs().await, 0);
 }

@@ -44,3 +44,13 @@ async fn burst_of_sets_that_stay_held_loses_no_lock() {
         assert!(!sets.is_empty() && sets.iter().all(|set| !set.is_lost()), "{} sets", sets.len());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn sets_that_the_client_can_renew_do_not_start_over() {
+    let (_store, locker) = Limited::connect(SHAPE).await;
+    let calls = (0..7).map(async |n| {
+        let set = locker.acquire_all((0..64).map(|lock| format!("{n}:{lock}"))).await.unwrap();
+        set.run(sleep(SECS(5))).await.unwrap();
+    });
+    join_all(calls).await;
+}

@@ -22,7 +22,10 @@ mod load;
 
 use std::{
     future::pending,
-    sync::{Arc, Once},
+    sync::{
+        Arc, Once,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -42,6 +45,9 @@ use crate::{
 
 /// An evaluation reads all samples, so it must not follow every reply.
 const EVALUATION_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How far the calls that have begun a set of locks may exceed the limit. At a factor of 2, renewals would be late.
+const OVERDRAFT_FACTOR: f64 = 1.7;
 
 /// The next step for a client at its limit, on every backend.
 pub(crate) const REMEDY: &str = "hold fewer locks per client, or use a longer TTL";
@@ -74,6 +80,8 @@ pub(crate) struct Headroom {
     clock: Clock,
     window: usize,
     state: watch::Sender<State>,
+    /// Whether the load exceeds the limit by [`OVERDRAFT_FACTOR`].
+    is_overdrawn: AtomicBool,
     measurement: Mutex<Measurement>,
     remedy: &'static str,
     warning: Once,
@@ -93,7 +101,16 @@ impl Headroom {
         let state = watch::Sender::new(State::Open);
         let measurement = Mutex::default();
         let heartbeat = Arc::new(Heartbeat::new(clock));
-        Self { clock, window, state, measurement, remedy: REMEDY, warning: Once::new(), heartbeat }
+        Self {
+            clock,
+            window,
+            state,
+            is_overdrawn: AtomicBool::new(false),
+            measurement,
+            remedy: REMEDY,
+            warning: Once::new(),
+            heartbeat,
+        }
     }
 
     /// Replaces the next step in the warning, for a backend whose limit can be raised.
@@ -125,6 +142,10 @@ impl Headroom {
 
         let cost = self.cost();
         let is_full = cost.is_some_and(|cost| demand.exceeds(self.window, cost));
+        let is_overdrawn =
+            cost.is_some_and(|cost| demand.exceeds(self.window, cost.div_f64(OVERDRAFT_FACTOR)));
+        self.is_overdrawn.store(is_overdrawn, Ordering::Relaxed);
+
         let leases = demand.leases;
         if is_full && !was_full {
             tracing::debug!(leases, ?cost, "renewals leave no room for new locks");
@@ -169,6 +190,11 @@ impl Headroom {
             Some(cause) if params.needs_headroom() => Err(cause),
             Some(_) | None => Ok(()),
         }
+    }
+
+    /// Fails if there is no room even to complete a set of such locks.
+    pub(crate) fn check_overdraft(&self, params: &LockParams) -> Result<(), NodeFailure> {
+        if self.is_overdrawn.load(Ordering::Relaxed) { self.check(params) } else { Ok(()) }
     }
 
     /// The failure for new locks, if there is no room for them.

@@ -56,8 +56,7 @@ fn is_own(stored: &str, own: &[OwnerId]) -> bool {
 /// Otherwise, some node had another owner's key. That counts even if the read fails, as it does
 /// beside a holder whose majority includes a failed node.
 fn may_be_own_load(refusal: &AcquireError, read_error: Option<&AcquireError>) -> bool {
-    let is_unconfirmed = read_error.is_some_and(|error| error.is_overload() || !was_sent(refusal));
-    refusal.is_overload() || is_unconfirmed
+    refusal.is_overload() || !was_sent(refusal) || read_error.is_some_and(AcquireError::is_overload)
 }
 
 /// Whether a refusal came from the servers, and not from the client's queue.

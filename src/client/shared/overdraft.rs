@@ -2,8 +2,8 @@
 //!
 //! Only a call's first lock waits for [headroom](crate::backend::headroom), because partial sets
 //! could otherwise wait for each other. A burst of calls can all pass that point, and then take more
-//! locks than the client can renew. At the limit, one set may therefore proceed, and the others
-//! release their locks and start over.
+//! locks than the client can renew. Shortly before that, only one set may therefore proceed, and the
+//! others release their locks and start over.
 
 use std::{
     panic::{RefUnwindSafe, UnwindSafe},
@@ -34,7 +34,8 @@ impl Overdraft {
         latest: &LockGuard,
         params: &LockParams,
     ) -> Result<(), AcquireError> {
-        let Err(cause) = locker.backend_for(latest.resource()).headroom().check(params) else {
+        let Err(cause) = locker.backend_for(latest.resource()).headroom().check_overdraft(params)
+        else {
             return Ok(());
         };
         if self.0.is_none() {

@@ -121,7 +121,7 @@ pub(crate) async fn holder(
     // The outcomes are only for the error.
     let mut outcomes = vec![NodeOutcome::Pending; nodes];
 
-    // Collect the replies, and stop as soon as one owner has the key on a quorum.
+    // Collect the replies, and stop as soon as they decide the result.
     while let Some((index, read)) = reads.next().await {
         let Some(outcome) = outcomes.get_mut(index) else { continue };
         let response = match as_lock(read, quorum.has_raw_keys()) {
@@ -137,10 +137,9 @@ pub(crate) async fn holder(
         if let Some(holder) = quorum_holder(&responses, nodes) {
             return Ok(Some(with_age(holder, quorum)));
         }
-    }
-
-    if is_free(&responses, nodes) {
-        return Ok(None);
+        if is_free(&responses, nodes) {
+            return Ok(None);
+        }
     }
     Err(AcquireError::NoQuorum(quorum.failed_attempt(&outcomes, started)))
 }

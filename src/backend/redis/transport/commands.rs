@@ -29,6 +29,7 @@ pub(super) struct Loaded {
     pub(super) locks: AtomicBool,
     pub(super) usage: AtomicBool,
     pub(super) mirror: AtomicBool,
+    pub(super) reads: AtomicBool,
 }
 
 impl Commands {

@@ -113,7 +113,7 @@ impl Commands {
         Ok(())
     }
 
-    async fn script_load(&self, text: &str) -> Result<(), NodeFailure> {
+    pub(super) async fn script_load(&self, text: &str) -> Result<(), NodeFailure> {
         self.send("SCRIPT", &["LOAD", text]).await.map(drop)
     }
 

@@ -305,7 +305,7 @@ impl<'a> State<'a> {
         self.repeat = Some(self.wait_to_repeat(&error));
         self.pause = self.pause.saturating_mul(2).min(MAX_PAUSE);
 
-        if !error.is_overload() {
+        if error.is_contended() || !error.is_overload() {
             self.window.get_or_insert_with(|| Window::new(permits));
         }
         self.refusal = error.is_contended().then_some(error);

@@ -61,11 +61,8 @@ impl Locker {
         let params = LockParams { ignores_load: true, ..self.default_params()? };
         let slots = Slots::new(name, permits, params)?;
         check_count("the number of requested permits", wanted, permits)?;
-        self.acquiring("permits of", name)
-            .provisional()
-            .collect_permits(&slots, wanted)
-            .boxed()
-            .await
+        let locker = self.acquiring("permits of", name).provisional();
+        locker.collect_permits(&slots, wanted).boxed().await
     }
 
     /// Acquires the gate, and collects `wanted` permits under it. Starts over if the gate or a permit

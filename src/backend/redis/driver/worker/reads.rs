@@ -27,7 +27,7 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    pub(super) fn send_reads(&mut self, reads: Vec<Read>) {
+    fn send_reads(&mut self, reads: Vec<Read>) {
         if reads.len() >= MIN_BATCH {
             return self.send_batch_of_reads(reads);
         }

@@ -103,6 +103,13 @@ function commands.adopt(mirror, keys)
   return reply
 end
 
+function commands.adopt_all(mirror, keys)
+  for _, key in ipairs(keys) do
+    commands.adopt(mirror, {key})
+  end
+  return 'OK'
+end
+
 -- Sets a job record.
 function commands.write(mirror, keys, value, ttl)
   redis.call('SET', keys[1], value, 'PX', ttl)

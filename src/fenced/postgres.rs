@@ -90,7 +90,7 @@ pub async fn check(
     Ok(sql_rules::compare(token, row.try_get(0)?)?)
 }
 
-/// The error returned by [`begin`] and [`check`]. Always roll back the transaction after it.
+/// The error returned by [`begin`] and [`check`]. After a failed `check`, roll back the transaction.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CheckError {

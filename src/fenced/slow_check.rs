@@ -1,8 +1,8 @@
 //! Reports an SQL check that another transaction blocks.
 
-use std::{pin::pin, time::Duration};
+use std::{panic::AssertUnwindSafe, pin::pin, time::Duration};
 
-use futures::future::{Either, select};
+use futures::future::{Either, FutureExt, select};
 use futures_timer::Delay;
 
 const WARN_AFTER: Duration = Duration::from_secs(10);
@@ -13,10 +13,12 @@ pub(super) async fn warn_if_slow<T>(
     remedy: &str,
     check: impl Future<Output = T>,
 ) -> T {
-    // The caller's runtime need not have tokio's timers.
-    match select(pin!(check), Delay::new(WARN_AFTER)).await {
+    // The caller's runtime need not have tokio's timers. This timer panics if it cannot start its thread.
+    let delay = AssertUnwindSafe(Delay::new(WARN_AFTER)).catch_unwind();
+    match select(pin!(check), delay).await {
         Either::Left((result, _)) => result,
-        Either::Right(((), check)) => {
+        Either::Right((Err(_), check)) => check.await,
+        Either::Right((Ok(()), check)) => {
             tracing::warn!(
                 resource,
                 "the fencing check has waited for {WARN_AFTER:?}, probably for the open transaction of an \

@@ -30,7 +30,7 @@ pub(super) fn advice(state: &str, message: &str) -> &'static str {
     let lacks_table = matches!(state, "42P01" | "42S02") || message.starts_with("no such table");
     if lacks_table && message.contains("quorumlock_fence") {
         ", because the table quorumlock_fence does not exist; add the SQL text `MIGRATION`, from the \
-         same module as `check`, to your migrations"
+         module of this call, to your migrations"
     } else {
         ""
     }

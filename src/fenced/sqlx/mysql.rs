@@ -74,7 +74,7 @@ pub async fn begin(
 ) -> Result<Transaction<'static, MySql>, CheckError> {
     let transaction = open(pool).boxed().await?;
     let resource = resource.to_owned();
-    // sqlx 0.8 can hang a connection that is cancelled while it prepares a statement.
+    // sqlx can hang a connection that is cancelled while it prepares a statement.
     let checking = async move { check(transaction, &resource, token).await }.boxed();
     run_to_end(checking).boxed().await
 }
@@ -110,8 +110,9 @@ pub async fn begin(
 /// # Cancel safety
 ///
 /// If cancelled, the transaction is rolled back when its connection is used again or returns to its pool.
-/// As with any query in a transaction, sqlx 0.8 can hang the connection if it is cancelled while it prepares a
-/// statement, which is during a connection's first check. Prefer `innodb_lock_wait_timeout` to a client-side timeout.
+/// As with any query in a transaction, sqlx can hang the connection if it is cancelled while it prepares a
+/// statement, which is during a connection's first check. An `after_release` hook that pings the connection under a
+/// timeout removes it from the pool.
 pub async fn check<'c>(
     mut transaction: Transaction<'c, MySql>,
     resource: &str,

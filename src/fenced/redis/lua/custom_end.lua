@@ -5,7 +5,9 @@ if type(result) == 'table' and result['err'] then
   local refusals = {
     '^ASK%s', '^MOVED%s', '^NOSCRIPT', '^TRYAGAIN%sMultiple%skeys',
     -- fred also takes a longer word for a redirection, if exactly two others follow.
-    '^ASK%S*%s%S*%s%S*$', '^MOVED%S*%s%S*%s%S*$',
+    '^ASK[^ ]* [^ ]* [^ ]*$', '^MOVED[^ ]* [^ ]* [^ ]*$',
+    -- The server can turn line breaks into spaces.
+    '^ASK.*[\r\n]', '^MOVED.*[\r\n]',
   }
   for _, refusal_start in ipairs(refusals) do
     if string.find(tostring(result['err']), refusal_start) then

@@ -20,6 +20,8 @@ pub(crate) fn advise_ca(cause: String, option: &str) -> String {
     }
     if cause.contains("UnknownIssuer") {
         format!("{cause}; set the server's CA with {option}")
+    } else if cause.contains("NotValidForName") {
+        format!("{cause}; connect by a name in the certificate's subjectAltName, or reissue it")
     } else {
         cause
     }

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     runtime::Mutex,
-    types::{AcquireError, NodeOutcome, NodeReport, quorum},
+    types::{AcquireError, ErrorCode, NodeOutcome, NodeReport, quorum},
 };
 
 /// How long a fault must last to be worth a warning.
@@ -33,11 +33,13 @@ struct Outage {
     failing_since: Instant,
     last_failure: Instant,
     has_warned: bool,
+    /// Whether a node has denied a permission.
+    is_denied: bool,
 }
 
 impl Outage {
     fn new(now: Instant) -> Self {
-        Self { failing_since: now, last_failure: now, has_warned: false }
+        Self { failing_since: now, last_failure: now, has_warned: false, is_denied: false }
     }
 
     /// Records a failure. Returns `true` once, when the failures have continued for `min_duration`.
@@ -100,7 +102,19 @@ impl OutageLog {
         }
         // A lack of headroom has its own warning.
         if let (AcquireError::NoQuorum(attempt), false) = (error, headroom::is_refusal(error)) {
+            if error.count_failures(|failure| failure.error_code() == Some(ErrorCode::NoPerm)) > 0 {
+                self.record_denial();
+            }
             self.record(attempt, min_duration);
+        }
+    }
+
+    /// A denial needs an operator, so it gets its own warning even if it follows a quarantine.
+    fn record_denial(&self) {
+        let mut outage = self.outage.lock();
+        let outage = outage.get_or_insert_with(|| Outage::new(Instant::now()));
+        if !mem::replace(&mut outage.is_denied, true) {
+            outage.has_warned = false;
         }
     }
 

@@ -20,7 +20,12 @@ async fn connect_error(url: &str) -> String {
 fn follow_advice(server: &Server, message: &str) {
     let (_, rest) = message.split_once("`ACL SETUSER YOUR_USER ").expect(message);
     let (rules, _) = rest.split_once('`').unwrap();
-    set_user(server, "app", &rules.split(' ').collect::<Vec<_>>());
+    assert!(rest.contains("if the user already has ~* or &*"), "{rest}");
+
+    let users = format!("{:?}", server.command(&["ACL", "LIST"]));
+    let user = users.split("user ").find(|user| user.starts_with("app ")).unwrap();
+    let is_needed = |rule: &&str| !user.contains(&format!(" {}* ", &rule[..1]));
+    set_user(server, "app", &rules.split(' ').filter(is_needed).collect::<Vec<_>>());
 }
 
 async fn assert_permissions_suffice(url: &str) {
@@ -102,4 +107,27 @@ async fn unreachable_announced_address_is_named() {
         let error = Fence::of("a").claim(&redis, FencingToken::new(1)).await.unwrap_err();
         assert!(format!("{error:?}").contains(&announced), "{error:?}");
     }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn unreachable_master_of_a_cluster_is_not_blamed_on_the_seed() {
+    let cluster = Cluster::manual(2);
+    let port = free_port().to_string();
+    let [master, seed, _] = cluster.servers() else { panic!("three nodes") };
+    master.ok(&[
+        "CONFIG",
+        "SET",
+        "cluster-announce-bus-port",
+        &(master.port() + 10_000).to_string(),
+    ]);
+    master.ok(&["CONFIG", "SET", "cluster-announce-port", &port]);
+    let nodes = || format!("{:?}", seed.command(&["CLUSTER", "NODES"]));
+    eventually_async("the announcement", LIMIT, || nodes().contains(&format!(":{port}@"))).await;
+
+    let observer =
+        Locker::builder().urls(&cluster.url_of(1)).inspect_only().connect_lazy().unwrap();
+    let problems = observer.diagnose().await[0].problems.concat();
+    assert!(problems.contains(&format!("announced address 127.0.0.1:{port}")), "{problems}");
+    assert!(problems.starts_with("its master cannot be reached"), "{problems}");
 }

@@ -134,7 +134,7 @@ fn waiting_run_reports_a_server_that_refuses_writes() {
 
 #[test]
 #[ignore = "slow"]
-fn waiting_run_reports_a_denied_key_once() {
+fn waiting_run_reports_a_denied_key_once_after_a_silent_quarantine() {
     let fleet = Fleet::start(1);
     fleet[0].ok(&["ACL", "SETUSER", "default", "resetkeys", "~quorumlock:[^l]*"]);
 
@@ -142,10 +142,18 @@ fn waiting_run_reports_a_denied_key_once() {
     let runs = [0, 1, 2].map(|mode| {
         let log = folder.path().join(mode.to_string());
         let stderr = fs::File::create(&log).unwrap();
-        (echo(&fleet, &["-w", "60s"], MODES[mode]).stderr(stderr).spawn().unwrap(), log)
+        (
+            echo(&fleet, &["-w", "60s", "--existing-fleet"], MODES[mode])
+                .stderr(stderr)
+                .spawn()
+                .unwrap(),
+            log,
+        )
     });
     for (_, log) in &runs {
-        eventually("the message", LIMIT, || fs::read_to_string(log).unwrap().contains("NOPERM"));
+        eventually("the message", 2 * LIMIT, || {
+            fs::read_to_string(log).unwrap().contains("NOPERM")
+        });
     }
 
     fleet[0].ok(&["ACL", "SETUSER", "default", "allkeys"]);

@@ -178,3 +178,25 @@ async fn throttled_waiters_report_an_outage_and_not_a_holder() {
         assert!(error.is_no_quorum(), "{error}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn try_run_does_not_skip_a_free_lock_beside_unpolled_calls() {
+    let cluster = SimCluster::new(3);
+    let (_, locker) = process(&cluster).await;
+    (0..3).for_each(|node| cluster.set_key(node, KEY, ANOTHER, Some(MS(100))));
+    let mut calls: Vec<_> = (0..256).map(|_| locker.try_acquire("r").boxed()).collect();
+    for call in &mut calls {
+        tokio::task::unconstrained(call).now_or_never();
+    }
+    sleep(SECS(1)).await;
+    assert_ne!(locker.try_run("r", succeed).await, Ok(None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_of_a_free_lock_does_not_wait_for_a_slow_minority() {
+    let cluster = SimCluster::new(3);
+    let (process, locker) = process(&cluster).await;
+    process.set_link(2, LinkFaults::latency(75, 75));
+    let (holder, took) = timed(locker.holder("r")).await;
+    assert!(holder.unwrap().is_none() && took < MS(75), "{took:?}");
+}

@@ -1,7 +1,12 @@
 //! Stuck work leaves a message, and healthy work leaves none.
 
-use quorumlock::{AcquireError, Locker, sim::SimCluster, store::MemoryStore};
-use tokio::{runtime::Builder, time::sleep};
+use std::future::pending;
+
+use quorumlock::{AcquireError, Locker, Schedule, sim::SimCluster, store::MemoryStore};
+use tokio::{
+    runtime::Builder,
+    time::{sleep, timeout},
+};
 
 use crate::{
     fixture::{connect, connect_in, delete, new_fleet, pass, process},
@@ -85,6 +90,32 @@ async fn only_locks_that_a_caller_has_received_are_reported_as_lost() {
         locker.acquire_all(["a", "b"]).await
     })
     .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiter_for_a_shared_lock_learns_how_to_find_a_stuck_holder() {
+    let locker = connect(&SimCluster::new(1)).await;
+    let _guards = (locker.permit("p", 1).await.unwrap(), locker.read("r").await.unwrap());
+    for error in [locker.permit("p", 1).await.unwrap_err(), locker.write("r").await.unwrap_err()] {
+        assert!(error.to_string().contains("if a holder is stuck"), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_that_blocks_its_task_still_warns() {
+    let logs = Logs::default();
+    let _capture = logs.capture_warnings();
+    let locker = Locker::open("memory://").await.unwrap();
+    let hang = async |_: &_, _| pending::<Result<(), String>>().await;
+    let mut scheduler = Box::pin(locker.schedule("job", Schedule::every(SECS(20)), hang));
+    while locker.holder("job").await.unwrap().is_none() {
+        timeout(SECS(1), &mut scheduler).await.unwrap_err();
+    }
+    timeout(SECS(1), &mut scheduler).await.unwrap_err();
+
+    // The scheduler is no longer polled.
+    sleep(MINUTE).await;
+    assert!(logs.take().iter().any(|line| line.contains("has outlasted")));
 }
 
 #[test]

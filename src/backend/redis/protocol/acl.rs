@@ -10,15 +10,26 @@ pub(crate) const UNKNOWN_COMMAND: char = '?';
 
 /// Returns the advice for the user of `keys`. `extra` lists the commands that only this deployment needs.
 pub(crate) fn advice(keys: &FleetKeys, extra: &str) -> String {
-    let prefix = keys.prefix.as_str();
+    let prefix = &escape_glob(keys.prefix.as_str());
     let prefixes = of_all_shards(prefix).unwrap_or_else(|| vec![prefix.to_owned()]);
     let patterns: Vec<_> = prefixes.iter().map(|prefix| format!("~{prefix}* &{prefix}*")).collect();
     let patterns = patterns.join(" ");
     let raw_keys = if keys.is_raw { " ~YOUR_LOCK_NAMES*" } else { "" };
     format!(
-        "grant all permissions with `ACL SETUSER YOUR_USER {patterns}{raw_keys} {COMMANDS}{extra}`, as \
-         docs/backends/redis.md describes"
+        "grant all permissions for locking with `ACL SETUSER YOUR_USER {patterns}{raw_keys} {COMMANDS}{extra}`, \
+         without the ~ or & patterns if the user already has ~* or &*; docs/backends/redis.md lists the optional ones"
     )
+}
+
+fn escape_glob(text: &str) -> String {
+    let mut escaped = String::new();
+    for character in text.chars() {
+        if "*?[]\\".contains(character) {
+            escaped.push('\\');
+        }
+        escaped.push(character);
+    }
+    escaped
 }
 
 /// Turns a shard's prefix, such as `{7}{quorumlock:}2/9:`, into the unsharded one and a pattern for all shards.

@@ -319,7 +319,12 @@ impl Admin for RedisNode {
                     if !cause.starts_with(CLOSED_IN_HANDSHAKE) =>
                 {
                     let master = self.unreached_master.lock().as_ref().map(ToString::to_string);
-                    Diagnosis { master, ..Diagnosis::unreachable(address, &cause) }
+                    let mut found = Diagnosis { master, ..Diagnosis::unreachable(address, &cause) };
+                    // The seeds have answered, and the cause has its own remedy.
+                    if cause.contains("announced address") {
+                        found.problems = vec![format!("its master cannot be reached: {cause}")];
+                    }
+                    found
                 }
                 Err(failure) => Diagnosis {
                     address,

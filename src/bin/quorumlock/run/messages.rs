@@ -22,6 +22,7 @@ use crate::{
 const DEFAULT_TTL: Duration = Duration::from_secs(10);
 /// A free lock is granted within this time.
 const ANNOUNCE_AFTER: Duration = Duration::from_secs(1);
+const MIN_STUCK_AGE: Duration = Duration::from_secs(60);
 const LONG_TTL: &str = "with a --ttl above 10s, set max_ttl in the config file and in every program that uses these \
     servers, or a restart can allow two holders. From now on, restarted servers are quarantined for this TTL. \
     The lock is renewed automatically, so the command can run longer than the TTL";
@@ -49,9 +50,12 @@ pub(super) fn note_minutes(option: &str) {
 /// Explains why a contended lock was not acquired.
 pub(super) async fn refusal(locker: &Locker, name: &str, mode: Mode) -> String {
     let cause = match mode {
-        Mode::Exclusive => match holder_suffix(locker, name).await.as_str() {
-            "" => "it is locked, or reserved for a queued waiter".to_owned(),
-            holder => format!("it is locked{holder}"),
+        Mode::Exclusive => match locker.holder(name).await {
+            Ok(Some(holder)) => {
+                let age = holder.requested_ago().filter(|_| !holder.is_detached());
+                format!("it is locked (held by {}){}", holder_name(&holder), stuck_suffix(age))
+            }
+            Ok(None) | Err(_) => "it is locked, or reserved for a queued waiter".to_owned(),
         },
         Mode::Permits(permits) => format!("all permits are in use (--permits {permits})"),
         Mode::Read => "it is locked or awaited by a writer".to_owned(),
@@ -130,5 +134,26 @@ async fn holder_suffix(locker: &Locker, name: &str) -> String {
     match locker.holder(name).await {
         Ok(Some(holder)) => format!(" (held by {})", holder_name(&holder)),
         Ok(None) | Err(_) => String::new(),
+    }
+}
+
+/// Returns a message suffix with the `age` of a holder that may be stuck.
+fn stuck_suffix(age: Option<Duration>) -> String {
+    let Some(age) = age.filter(|age| *age >= MIN_STUCK_AGE) else { return String::new() };
+    let age = humantime::format_duration(Duration::from_secs(age.as_secs()));
+    format!(
+        "; the holder requested it {age} ago; if it is stuck, end it with \"quorumlock revoke\", and \
+         limit later runs with --max-hold"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_old_holder_may_be_stuck() {
+        assert_eq!(stuck_suffix(Some(Duration::from_secs(59))), "");
+        assert!(stuck_suffix(Some(Duration::from_secs(900))).contains("15m ago; if it is stuck"));
     }
 }

@@ -41,8 +41,9 @@ impl Outage {
             note(&format!("still waiting for {name:?}: {rejection}"));
         }
 
-        // A quarantine ends by itself, and so does the wait for a turn on an SQLite file.
-        let is_routine = locker.is_ready() || is_quarantined(locker) || is_busy_file(locker);
+        // A quarantine ends by itself unless names are swapped, as does the wait for a turn on an SQLite file.
+        let is_ending = is_quarantined(locker) && !node_states(locker).contains("named_nodes");
+        let is_routine = locker.is_ready() || is_ending || is_busy_file(locker);
         if is_routine || self.is_reported || prints_warnings() {
             self.since = None;
             return;

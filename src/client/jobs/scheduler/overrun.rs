@@ -3,12 +3,13 @@
 //! Some jobs always do. After a warning, the next one therefore needs a run that is twice as long,
 //! or waits for a day.
 
-use std::{convert::Infallible, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use tokio::time::sleep;
+use tokio_util::sync::DropGuard;
 
 use super::{MAX_SLEEP, Scheduler};
-use crate::runtime::Moment;
+use crate::runtime::{Clock, Moment, Mutex};
 
 const REPEAT_AFTER: Duration = Duration::from_secs(24 * 3600);
 
@@ -28,28 +29,38 @@ impl Overrun {
 }
 
 impl Scheduler<'_> {
-    /// Watches a run that starts now.
-    pub(super) async fn report_overrun(&self, began: Moment) -> Infallible {
+    /// Watches a run that starts now, until the result is dropped. The job may block its own task.
+    pub(super) fn watch_for_overrun(&self) -> DropGuard {
         // A manual or late run can start just before an occurrence, so it too gets a whole interval.
         let occurrence = self.schedule.current(self.now());
         let interval = occurrence.left(occurrence.at);
-        loop {
-            sleep(interval.min(MAX_SLEEP)).await;
-            let at = self.locker.clock.now();
-            let overrun = Overrun { at, running_for: at.since(began) };
-            if overrun.running_for <= interval
-                || !overrun.deserves_warning(*self.last_overrun.lock())
-            {
-                continue;
-            }
+        let last = Arc::clone(&self.last_overrun);
+        let reports = report(self.name.to_owned(), interval, self.locker.clock, last);
 
-            *self.last_overrun.lock() = Some(overrun);
-            tracing::warn!(
-                job = self.name,
-                running_for_s = overrun.running_for.as_secs(),
-                "the run has outlasted its next occurrence, and no replica can start another; if it is \
-                 stuck, revoke the job's lock, and limit later runs with max_hold"
-            );
+        let background = &self.locker.background;
+        let ended = background.closing.child_token();
+        let guard = ended.clone().drop_guard();
+        drop(background.spawn_untracked(async move { ended.run_until_cancelled(reports).await }));
+        guard
+    }
+}
+
+async fn report(job: String, interval: Duration, clock: Clock, last: Arc<Mutex<Option<Overrun>>>) {
+    let began = clock.now();
+    loop {
+        sleep(interval.min(MAX_SLEEP)).await;
+        let at = clock.now();
+        let overrun = Overrun { at, running_for: at.since(began) };
+        if overrun.running_for <= interval || !overrun.deserves_warning(*last.lock()) {
+            continue;
         }
+
+        *last.lock() = Some(overrun);
+        tracing::warn!(
+            job,
+            running_for_s = overrun.running_for.as_secs(),
+            "the run has outlasted its next occurrence, and no replica can start another; if it is \
+             stuck, revoke the job's lock, and limit later runs with max_hold"
+        );
     }
 }

@@ -46,7 +46,7 @@ impl Locker {
                 waited.map_err(AcquireError::timed_out)
             }
         };
-        drained.map_err(|error| error.held_because(|| self.readers(slots).to_owned()))
+        drained.map_err(|error| error.shared().held_because(|| self.readers(slots).to_owned()))
     }
 
     async fn wait_for_readers(

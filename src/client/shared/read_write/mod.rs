@@ -122,7 +122,7 @@ impl Locker {
         let take_slot = async |wait: Duration| {
             let full = || format!("it already has {READ_SLOTS} readers, which is the limit");
             let slot = locker.take_slot(slots, wait).await;
-            slot.map(Keep::Slot).map_err(|error| error.held_because(full))
+            slot.map(Keep::Slot).map_err(|error| error.shared().held_because(full))
         };
         locker.behind_gate(name, params.shortened_to(READER_GATE_TTL), take_slot).boxed().await
     }

@@ -141,7 +141,7 @@ impl Locker {
 }
 
 fn explain(error: AcquireError, permits: usize) -> AcquireError {
-    error.held_because(|| match permits {
+    error.shared().held_because(|| match permits {
         1 => "its only permit is held or being acquired".to_owned(),
         _ => format!("all {permits} permits are held or being acquired"),
     })

@@ -97,7 +97,7 @@ impl Locker {
                 Some(Err(error)) if headroom::is_refusal(&error) => error.waited(elapsed()),
                 Some(Err(error)) => {
                     let cause = || format!("fewer than {wanted} permits are free");
-                    return Err(error.waited(elapsed()).held_because(cause));
+                    return Err(error.waited(elapsed()).shared().held_because(cause));
                 }
                 Some(Ok((mut guards, overdraft))) => {
                     guards.sort_by(|a, b| a.resource().cmp(b.resource()));

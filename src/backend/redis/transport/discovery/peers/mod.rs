@@ -337,12 +337,30 @@ impl Peers {
         let too_few_replied = !senders.is_empty() && senders.len() < quorum;
         let advice = if is_sentinel && too_few_replied {
             "; if the unreachable sentinels are permanently gone, run SENTINEL RESET on each remaining one in turn \
-             (during a network partition, that can allow two holders)"
+             (during a network partition, that can allow two holders)".to_owned()
         } else {
-            ""
+            self.unreached_master(round, shard).filter(|_| !is_sentinel).map_or_else(String::new, |master| {
+                format!(
+                    "; if this host cannot reach the master's announced address {master}, as with Docker or NAT, \
+                     correct cluster-announce-ip and cluster-announce-port"
+                )
+            })
         };
 
         format!("no quorum on the current master, {quorum} must agree ({replies}){advice}")
+    }
+
+    /// Returns the address of a master that a peer reports, but that has not answered in `round`.
+    fn unreached_master(&self, round: u64, shard: usize) -> Option<Server> {
+        let has_answered =
+            |peer: &Peer| peer.replied_round >= round && matches!(peer.reply, Some(Ok(_)));
+        for report in &self.evidence(round, shard).fresh {
+            let Some(master) = report.master(shard) else { continue };
+            if !self.by_address.get(&master.address).is_some_and(has_answered) {
+                return Some(master.address.clone());
+            }
+        }
+        None
     }
 
     /// Describes a peer's latest error, or otherwise its reply in `round`, for an error message.

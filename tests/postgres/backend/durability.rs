@@ -41,7 +41,8 @@ async fn crash_keeps_leases_and_completions_but_suspends_grants() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn promoted_standby_waits_for_the_leases_that_it_missed() {
-    let (primary, stranded) = start().await;
+    let primary = Postgres::start();
+    let stranded = connect(primary.port()).await;
     primary.sql("UPDATE quorumlock.settings SET max_ttl_ms = 3000");
     let replication = Proxy::start(primary.port());
     let standby = Postgres::standby_of(replication.port());

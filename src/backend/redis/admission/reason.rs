@@ -95,7 +95,7 @@ impl Fleet {
     pub(super) fn has_other_name(&self, index: usize, observed: &Observation) -> Option<bool> {
         let marker = observed.marker.as_ref()?;
         let is_same_server =
-            marker.members == self.members && marker.run_id == observed.info.run_id;
+            self.members == marker.members && observed.info.run_id == marker.run_id;
         if is_same_server && self.names.get(index) != Some(&marker.node) {
             return Some(true);
         }

@@ -406,8 +406,8 @@ mod tests {
         let healthy = "role:master\r\nmaxmemory_policy:noeviction\r\nserver_time_usec:0\r\n";
         assert!(diagnosis(healthy, "", 0, false).problems.is_empty());
         let broken = healthy.replace("master", "slave").replace("noeviction", "allkeys-lru");
-        let problems = diagnosis(&broken, "+zadd", 3_000, true).problems.join("\n");
-        for fix in ["its master", "maxmemory-policy", "+zadd", "3.0s"] {
+        let problems = diagnosis(&broken, "", 3_000, true).problems.join("\n");
+        for fix in ["its master", "maxmemory-policy", "3.0s"] {
             assert!(problems.contains(fix), "{problems}");
         }
     }

@@ -274,5 +274,5 @@ async fn missing_command_is_named_in_the_error() {
     }
     let connected = Locker::builder().new_fleet().single_node(server.url()).connect().await;
     let message = connected.expect_err("a refusal").to_string();
-    assert!(message.contains("lacks ACL permissions for PEXPIRE on"), "{message}");
+    assert!(message.contains("disabled or renamed PEXPIRE"), "{message}");
 }

@@ -158,8 +158,7 @@ impl Locker {
                 let error = match (read, refusal) {
                     (_, refusal) if !abandoned.is_empty() => as_outage(refusal),
                     (Err(error), _) => self.explain(error, name),
-                    (Ok(_), AcquireError::Contended(attempt)) => AcquireError::NoQuorum(attempt),
-                    (Ok(_), refusal) => refusal,
+                    (Ok(_), refusal) => as_overload(refusal),
                 };
                 return Err(error.waited(self.clock.now().since(called)));
             }
@@ -239,6 +238,18 @@ impl Locker {
             Blocker::Rivals
         }
     }
+}
+
+/// Turns a refusal that the client's own load may have caused into `NoQuorum`.
+fn as_overload(refusal: AcquireError) -> AcquireError {
+    let AcquireError::Contended(mut attempt) = refusal else { return refusal };
+    for node in &mut attempt.nodes.reports {
+        if node.outcome == NodeOutcome::Failed(NodeFailure::NotAsked) {
+            let cause = "this client is overloaded with other calls for the same lock".to_owned();
+            node.outcome = NodeOutcome::Failed(NodeFailure::Unreachable { cause });
+        }
+    }
+    AcquireError::NoQuorum(attempt)
 }
 
 /// Turns a refusal that the client's own attempt may have caused into `NoQuorum`.

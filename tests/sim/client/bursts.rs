@@ -189,7 +189,8 @@ async fn try_run_does_not_skip_a_free_lock_beside_unpolled_calls() {
         tokio::task::unconstrained(call).now_or_never();
     }
     sleep(SECS(1)).await;
-    assert_ne!(locker.try_run("r", succeed).await, Ok(None));
+    let error = locker.try_run("r", succeed).await.unwrap_err();
+    assert!(error.to_string().contains("overloaded"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,7 +8,7 @@ source .ci/tools.sh
 
 # shellcheck disable=SC2034 # read by `.ci/run`
 release=(
-    gate advisories semver toolchains features install bursts
+    gate slow advisories semver toolchains features install bursts
     simulation-5000 chaos_all_faults chaos_docker chaos_released chaos_adapter-{consul,kubernetes,zookeeper}
 )
 # shellcheck disable=SC2034
@@ -28,26 +28,26 @@ stage_gate() {
     create_scratch
     step cargo test --locked --quiet 2>&1 | tee "$scratch/plain"
     step tests/run 2>&1 | tee "$scratch/default"
-
-    # The lints use the time in which the slow tier waits for servers. The delay lets the tests take
-    # Cargo's lock first.
-    (sleep 30 && step nice -n 19 .ci/lint) >"$scratch/lint" 2>&1 &
-    step tests/run --slow 2>&1 | tee "$scratch/slow"
-    wait $! || fail "$(cat "$scratch/lint")"
-    cat "$scratch/lint"
+    step .ci/lint
     step env SEED=1 cargo test --locked --all-features --test chaos
 
     grep '^test result' "$scratch/plain" || true
-    grep -hE '^ +Summary|^tests/run: (rounds|checks|left out|PASSED)|^    [^ ]+: needs ' "$scratch/default" "$scratch/slow" || true
+    grep -hE '^ +Summary|^tests/run: (rounds|checks|left out|PASSED)|^    [^ ]+: needs ' "$scratch/default" || true
 }
 
-# Runs the gate, the other checks that a change can affect, and the mutants that it touches.
+# The gate would exceed an hour with this.
+stage_slow() {
+    step tests/run --slow
+}
+
+# Runs the gate, the slow tier, the other checks that a change can affect, and the mutants that it touches.
 stage_changed() {
     local files killed adapter
     files=$(git diff --name-only --no-renames "$BASE" && git ls-files --others --exclude-standard)
     killed=$(git diff "$BASE" -- tests/mutants/killers.toml | sed -n 's/^+\([a-z0-9_]*\) = .*/\1/p' | paste -sd , -)
 
     stage_gate
+    stage_slow
     if grep -q '^benches/' <<<"$files"; then stage_benchmarks; fi
     for adapter in consul kubernetes zookeeper; do
         if grep -qE "^(Cargo|src/|stores/($adapter/|[^/]*$))" <<<"$files"; then

@@ -26,7 +26,7 @@ defaults:
     shell: bash
 
 jobs:
-  # A change runs the gate, a manual run the stages of a release, and the weekly run the rotation too.
+  # A change runs the gate and the slow tier, a manual run the stages of a release, and the weekly run the rotation too.
   plan:
     runs-on: ubuntu-latest
     timeout-minutes: 5
@@ -37,7 +37,7 @@ jobs:
       - id: list
         run: |
           case $GITHUB_EVENT_NAME in
-            push | pull_request) echo gate ;;
+            push | pull_request) printf '%s\n' gate slow ;;
             workflow_dispatch) .ci/run --list release ;;
             schedule) .ci/run --list release && .ci/run --list rotation ;;
           esac >stages

@@ -67,7 +67,8 @@ pub fn run(plan: Plan, data: &mut Dataset) {
 /// Measures each row at each size.
 fn measure_round(fleet: &Fleet, sizes: [usize; 3], round: usize) -> [[Sample; 3]; ROWS.len()] {
     let mut samples = [[Sample::default(); 3]; ROWS.len()];
-    for row in in_turn(&Vec::from_iter(0..ROWS.len()), round) {
+    let rows: Vec<_> = (0..ROWS.len()).collect();
+    for row in in_turn(&rows, round) {
         let (_, call, names) = ROWS[row];
         samples[row] = sizes.map(|calls| measure(fleet, Burst { call, names, calls }));
     }

@@ -118,6 +118,33 @@ async fn reads_are_repeated_one_by_one_if_their_script_is_refused() {
     assert_eq!(read_many(&locker, 300).await, vec![Ok(false); 300]);
 }
 
+/// Starts reads that stay in the queue, because they are neither polled nor dropped.
+fn queue_reads(locker: &Locker, count: usize) -> impl Sized {
+    let mut reads: Vec<_> = (0..count).map(|_| locker.completion_ttl("x").boxed()).collect();
+    for read in &mut reads {
+        assert!(unconstrained(read).now_or_never().is_none());
+    }
+    reads
+}
+
+/// After the clock step, only that TTL lets the failed attempt restore the ticket.
+#[tokio::test(start_paused = true)]
+async fn resume_reads_the_ttl_ahead_of_a_burst() {
+    let cluster = SimCluster::new(3);
+    let (process, cut_off) =
+        process_with(&cluster, impatient().max_in_flight(WINDOW).wait(SECS(1))).await;
+    (0..2).for_each(|node| process.set_link(node, LinkFaults::partitioned()));
+    (0..2).for_each(|node| cluster.jump_clock(node, -600_000));
+    sleep(SECS(10)).await;
+    let (_, locker) = client(&cluster).await;
+    let ticket = locker.acquire("r").await.unwrap().detach(SECS(60)).await.unwrap();
+
+    let _reads = queue_reads(&cut_off, 3 * WINDOW);
+    cut_off.resume(&ticket).await.unwrap_err();
+    sleep(SECS(1)).await;
+    assert!((50_000..60_000).contains(&cluster.pttl(2, KEY)));
+}
+
 /// Completes a job, and leaves its record only on node 2.
 async fn keep_record_on_one_node(cluster: &SimCluster, locker: &Locker) {
     once(locker).await.unwrap();
@@ -136,11 +163,7 @@ async fn job_is_not_repeated_if_other_reads_overload_the_node_with_its_record() 
     keep_record_on_one_node(&cluster, &locker).await;
     process.set_link(2, LinkFaults::latency(90, 90));
 
-    // These stay in the queue, because they are neither polled nor dropped.
-    let mut reads: Vec<_> = (0..35 * WINDOW).map(|_| locker.completion_ttl("x").boxed()).collect();
-    for read in &mut reads {
-        assert!(unconstrained(read).now_or_never().is_none());
-    }
+    let _reads = queue_reads(&locker, 35 * WINDOW);
     let impatient = locker.with_options(LockOptions::new().wait_timeout(SECS(1)));
     let error = once(&impatient).await.unwrap_err();
     assert!(error.to_string().contains("overloaded"), "{error}");
@@ -160,6 +183,7 @@ async fn time_behind_other_reads_does_not_shorten_the_wait_for_a_record() {
         sleep(MS(600)).await;
         cluster.thaw(2);
     };
-    let (_, (), result) = tokio::join!(read_many(&locker, 16 * WINDOW), stall, once(&locker));
+    let _reads = queue_reads(&locker, 16 * WINDOW);
+    let ((), result) = tokio::join!(stall, once(&locker));
     assert_eq!(result, Ok(Once::AlreadyRan));
 }

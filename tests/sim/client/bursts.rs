@@ -74,13 +74,12 @@ async fn burst_on_new_semaphores_leaves_room_for_other_calls() {
     let before = cluster.operations();
     let burst =
         join_all((0..200).map(async |n| drop(locker.permit(&format!("s{n}"), 64).await.unwrap())));
-    tokio::join!(burst, async {
-        // Only the first search of each semaphore is unlimited.
-        sleep(MS(50)).await;
-        for _ in 0..50 {
-            drop(locker.try_acquire("other").await.unwrap());
-        }
-    });
+    // Only the first search of each semaphore is unlimited. These calls overlap, so they miss no later one.
+    let others = join_all((0..50).map(async |n| {
+        sleep(MS(50 + 9 * n)).await;
+        drop(locker.try_acquire(&format!("other{n}")).await.unwrap());
+    }));
+    tokio::join!(burst, others);
     let operations = cluster.operations() - before;
     assert!(operations < 200 * 4, "{operations}");
 }

@@ -131,3 +131,17 @@ async fn unreachable_master_of_a_cluster_is_not_blamed_on_the_seed() {
     assert!(problems.contains(&format!("announced address 127.0.0.1:{port}")), "{problems}");
     assert!(problems.starts_with("its master cannot be reached"), "{problems}");
 }
+
+#[tokio::test]
+async fn advised_rule_matches_a_prefix_with_glob_characters() {
+    let server = Server::start();
+    if !server.is_at_least(7) {
+        return;
+    }
+    set_user(&server, "app", &["on", ">pw", "~other:*", "+@all"]);
+    let url = format!("redis://app:pw@{}", server.addr());
+    let connect = || Locker::builder().urls(&url).key_prefix("app[1]:").new_fleet().connect();
+
+    follow_advice(&server, &connect().await.unwrap_err().to_string());
+    connect().await.unwrap().acquire("r").await.unwrap().release().await.unwrap();
+}

@@ -251,6 +251,36 @@ async fn lost_table_starts_a_quarantine_whichever_client_recreates_it() {
     }
 }
 
+/// Both files have the same number of commits. Their random sizes match in 1 of 256 rounds.
+#[tokio::test]
+async fn truncation_of_a_young_file_starts_a_quarantine() {
+    const ROUNDS: usize = 12;
+    let mut detected = 0;
+    for _ in 0..ROUNDS {
+        let file = File::new();
+        let old = SqliteStore::open(file.path());
+        old.probe(&Probe::default()).await.unwrap();
+
+        fs::write(file.path(), "").unwrap();
+        SqliteStore::open(file.path()).probe(&Probe::default()).await.unwrap();
+
+        let written = old.put("x", None, &lock(SECOND)).await;
+        detected += usize::from(matches!(written, Err(StoreError::Quarantined(_))));
+    }
+    assert!(detected >= ROUNDS / 2, "{detected}");
+}
+
+#[tokio::test]
+async fn locks_work_without_room_for_a_random_size() {
+    let file = File::new();
+    let options = SqliteConnectOptions::new().filename(file.path()).create_if_missing(true);
+    let pool = SqlitePool::connect_with(options.pragma("max_page_count", "6")).await.unwrap();
+    let store = SqliteStore::from_pool(pool);
+
+    store.probe(&Probe::default()).await.unwrap();
+    store.put("x", None, &lock(SECOND)).await.unwrap().unwrap();
+}
+
 #[tokio::test]
 async fn lock_that_was_not_lost_does_not_lengthen_a_quarantine() {
     let file = File::new();

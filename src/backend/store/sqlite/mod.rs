@@ -79,8 +79,9 @@ const SYNCHRONOUS_EXTRA: i64 = 3;
 /// one row with a negative `version` identifies it, so deleting that row has the same effect.
 ///
 /// A new process grants held locks at once, and so does any client after a restore in place. A
-/// running client misses a truncation in WAL mode, or if other processes have refilled the file with
-/// exactly as many commits as before. It can then corrupt the file, so that every lock appears held.
+/// running client misses a truncation in WAL mode, or if other processes have refilled the file to
+/// exactly the same size and number of commits. It can then corrupt the file, so that every lock
+/// appears held. To make that rare, a new table reserves a random amount of space, up to 1 MiB.
 /// **To reset the file, stop the clients and delete it.**
 ///
 /// # Examples

@@ -5,10 +5,11 @@
 //! the table again. The marker's name sorts after every key and it never expires, so clients that use
 //! no marker neither list nor sweep it.
 //!
-//! SQLite validates its page cache by the file's count of commits. A connection therefore misses a
-//! truncation if the new database has reached exactly the old count when it next reads.
-//! `PRAGMA shrink_memory` would prevent that, but in the bundled SQLite it empties the cache of every
-//! connection in the process.
+//! SQLite validates its page cache by the file's counts of commits, pages and free pages. A connection
+//! therefore misses a truncation if the new database has the same counts when it next reads, and its
+//! next write corrupts the file. Young files would often match, so each gets a random size before its
+//! marker. `PRAGMA shrink_memory` would rule out a match, but in the bundled SQLite it empties the
+//! cache of every connection in the process.
 
 use std::time::Duration;
 
@@ -22,6 +23,11 @@ use crate::{
 };
 
 const READ_MARKER: &str = "SELECT version FROM quorumlock_entries WHERE name = x'ff00'";
+/// Adds up to 1 MiB of free pages, which later entries use.
+const RANDOMIZE_SIZE: &str = "
+    REPLACE INTO quorumlock_entries (version, name, data, ttl_ms, expires_ms)
+    VALUES (0, x'ff01', zeroblob(random() & 0xfffff), 0, 0);
+    DELETE FROM quorumlock_entries WHERE name = x'ff01'";
 const CREATE_MARKER: &str = "
     INSERT OR IGNORE INTO quorumlock_entries (version, name, data, ttl_ms, expires_ms)
     VALUES (-1 - abs(random() >> 1), x'ff00', x'', 0, 1 << 62);
@@ -72,6 +78,8 @@ impl Quarantine {
         let mut turn = database.turn().await;
         let mut rows = classify(turn.fetch(|| READ_MARKER).await)?;
         if rows.is_empty() {
+            // Locks must still work if the disk has no room for this.
+            turn.fetch(|| RANDOMIZE_SIZE).await.ok();
             rows = classify(turn.fetch(|| CREATE_MARKER).await)?;
         }
         let row = rows.first().ok_or(sqlx::Error::RowNotFound);

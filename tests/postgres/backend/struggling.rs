@@ -192,3 +192,31 @@ async fn calls_that_time_out_in_the_clients_queue_name_the_overload() {
     let error = results.last().unwrap().as_ref().unwrap_err();
     assert!(error.to_string().contains("overloaded"), "{error}");
 }
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn call_that_names_the_overload_has_not_run() {
+    let (server, locker) = start().await;
+    let proxy = Proxy::start(server.port());
+    let operator = Locker::open(&url_of(proxy.port())).await.unwrap();
+    let holder = locker.with_options(ttl(60));
+    let names: Vec<_> = (0..2_000).map(|index| format!("name{index}")).collect();
+    let _guards =
+        join_all(names.iter().map(async |name| holder.acquire(name).await.unwrap())).await;
+    let holders = operator.holders().await.unwrap();
+
+    // Each connection has a batch in flight when the callers time out.
+    proxy.delay(Duration::from_millis(600));
+    let results =
+        join_all(holders.iter().map(|(name, holder)| operator.force_release(name, holder))).await;
+    proxy.delay(Duration::ZERO);
+
+    let mut overloaded = 0;
+    for ((name, _), result) in holders.iter().zip(results) {
+        if result.is_err_and(|error| error.to_string().contains("overloaded")) {
+            assert!(operator.holder(name).await.unwrap().is_some(), "{name} was released");
+            overloaded += 1;
+        }
+    }
+    assert!(overloaded > 0);
+}

@@ -76,8 +76,9 @@ pub(super) struct Call {
     timeout: Duration,
     /// For an acquisition, the headroom that it needs when it leaves the queue.
     headroom: Option<Arc<Headroom>>,
-    /// Set by the driver before it sends the call, or by a caller that gives up before then.
-    has_left_queue: Arc<AtomicBool>,
+    /// For a call that may time out behind others. The driver sets it before it sends the call, and
+    /// the caller when it gives up.
+    has_left_queue: Option<Arc<AtomicBool>>,
 }
 
 impl Call {
@@ -92,7 +93,7 @@ impl Call {
             is_optional: false,
             timeout: REQUEST_TIMEOUT,
             headroom: None,
-            has_left_queue: Arc::default(),
+            has_left_queue: None,
         }
     }
 
@@ -113,7 +114,7 @@ impl Call {
 
     /// Returns `false` if the driver or the caller has already done so.
     fn leave_queue(&self) -> bool {
-        !self.has_left_queue.swap(true, Ordering::Relaxed)
+        self.has_left_queue.as_ref().is_none_or(|has_left| !has_left.swap(true, Ordering::Relaxed))
     }
 
     /// Uses the connection for renewals.
@@ -255,12 +256,13 @@ impl Pool {
 
         let mut is_repeated = false;
         loop {
-            call.has_left_queue = Arc::default();
             let in_flight = self.in_flight.counter(Class::Acquire).load(Ordering::Relaxed);
+            let is_behind_others = in_flight > MAX_BATCH && !call.is_reserved;
+            call.has_left_queue = is_behind_others.then(Arc::default);
+
             let Ok(result) = timeout(outer_timeout, self.submit(call.clone())).await else {
                 // `Overloaded` promises that the call has not run, and never will.
-                let was_behind_others = in_flight > MAX_BATCH && !call.is_reserved;
-                if was_behind_others && !is_repeated && call.leave_queue() {
+                if is_behind_others && !is_repeated && call.leave_queue() {
                     return Err(NodeFailure::Overloaded { in_flight });
                 }
                 return Err(NodeFailure::Timeout { after: outer_timeout });

@@ -162,3 +162,26 @@ fn waiting_run_reports_a_denied_key_once_after_a_silent_quarantine() {
         assert_eq!(fs::read_to_string(log).unwrap().lines().count(), 1);
     }
 }
+
+#[test]
+#[ignore = "slow"]
+fn waiting_run_reports_swapped_node_names() {
+    let fleet = Fleet::start(3);
+    let folder = tempfile::tempdir().unwrap();
+    let start = |name: &str, servers: [usize; 3]| {
+        let [a, b, c] = servers.map(|index| fleet[index].url());
+        let config = folder.path().join(format!("{name}.toml"));
+        fs::write(&config, format!("[named_nodes]\na = '{a}'\nb = '{b}'\nc = '{c}'")).unwrap();
+        let mut command = echo(&fleet, &["-w", "60s"], &[]);
+        command.env("QUORUMLOCK_NODES", "").env("QUORUMLOCK_CONFIG", config);
+        command.stderr(fs::File::create(folder.path().join(name)).unwrap()).spawn().unwrap()
+    };
+    assert!(start("setup", [0, 1, 2]).wait().unwrap().success());
+
+    let mut mistaken = start("mistaken", [1, 0, 2]);
+    eventually("the message", 2 * LIMIT, || {
+        fs::read_to_string(folder.path().join("mistaken")).unwrap().contains("named_nodes")
+    });
+    mistaken.kill().unwrap();
+    mistaken.wait().unwrap();
+}

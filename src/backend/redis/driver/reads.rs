@@ -21,6 +21,7 @@ use crate::{
 };
 
 /// The limit on the keys in flight for a plain read, which costs as much as many keys of a batch.
+/// The reads that repeat a rejected batch keep that batch's share of the higher limit.
 const MAX_PLAIN: usize = 64;
 /// A smaller batch is not worth the upload of its script.
 pub(super) const MIN_BATCH: usize = 16;

@@ -3,6 +3,7 @@
 mod batching;
 mod neighbours;
 mod pending_releases;
+mod reads;
 mod reclaim;
 mod reconnect;
 mod unwritable;

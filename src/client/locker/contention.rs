@@ -24,6 +24,7 @@ const MAX_IDENTITY: usize = 128;
 /// A holder may be stuck if it is older than this, and than `STUCK_WAITS` wait timeouts.
 const MIN_STUCK_AGE: Duration = Duration::from_secs(60);
 const STUCK_WAITS: u32 = 4;
+const OWN_LOAD: &str = "this client is overloaded with other calls for the same lock";
 const OWN_ATTEMPT: &str =
     "an earlier attempt of this client may still hold the lock, because a request failed";
 
@@ -242,23 +243,29 @@ impl Locker {
 
 /// Turns a refusal that the client's own load may have caused into `NoQuorum`.
 fn as_overload(refusal: AcquireError) -> AcquireError {
-    let AcquireError::Contended(mut attempt) = refusal else { return refusal };
-    for node in &mut attempt.nodes.reports {
-        if node.outcome == NodeOutcome::Failed(NodeFailure::NotAsked) {
-            let cause = "this client is overloaded with other calls for the same lock".to_owned();
-            node.outcome = NodeOutcome::Failed(NodeFailure::Unreachable { cause });
-        }
-    }
-    AcquireError::NoQuorum(attempt)
+    as_no_quorum(refusal, OWN_LOAD, |outcome| {
+        *outcome == NodeOutcome::Failed(NodeFailure::NotAsked)
+    })
 }
 
 /// Turns a refusal that the client's own attempt may have caused into `NoQuorum`.
 fn as_outage(refusal: AcquireError) -> AcquireError {
+    as_no_quorum(refusal, OWN_ATTEMPT, |outcome| {
+        matches!(outcome, NodeOutcome::Answered(Answer::Taken { .. }))
+    })
+}
+
+/// Reports `cause` in place of the outcomes that it explains.
+fn as_no_quorum(
+    refusal: AcquireError,
+    cause: &str,
+    is_explained: fn(&NodeOutcome) -> bool,
+) -> AcquireError {
     let AcquireError::Contended(mut attempt) = refusal else { return refusal };
     for node in &mut attempt.nodes.reports {
-        if matches!(node.outcome, NodeOutcome::Answered(Answer::Taken { .. })) {
-            let cause = OWN_ATTEMPT.to_owned();
-            node.outcome = NodeOutcome::Failed(NodeFailure::Unreachable { cause });
+        if is_explained(&node.outcome) {
+            node.outcome =
+                NodeOutcome::Failed(NodeFailure::Unreachable { cause: cause.to_owned() });
         }
     }
     AcquireError::NoQuorum(attempt)

@@ -1,4 +1,4 @@
-//! The watchdog: one task per `Locker` that renews its locks and signals their loss.
+//! The watchdog: one task per `Locker` or shard that renews its locks and signals their loss.
 //!
 //! The task follows a schedule ordered by due time. Locks that are due at about the same time are
 //! renewed in batches. A *round* is one renewal of one lease on all nodes. The task reports its load

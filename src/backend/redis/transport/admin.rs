@@ -14,8 +14,11 @@ use futures::{
 use tokio::time::timeout;
 
 use super::{
-    RedisNode, commands::Commands, connection::RedisLink, recent::Shared,
-    reply::CLOSED_IN_HANDSHAKE,
+    RedisNode,
+    commands::Commands,
+    connection::RedisLink,
+    recent::Shared,
+    reply::{ANNOUNCED_ADDRESS, CLOSED_IN_HANDSHAKE},
 };
 use crate::{
     backend::{
@@ -321,7 +324,7 @@ impl Admin for RedisNode {
                     let master = self.unreached_master.lock().as_ref().map(ToString::to_string);
                     let mut found = Diagnosis { master, ..Diagnosis::unreachable(address, &cause) };
                     // The seeds have answered, and the cause has its own remedy.
-                    if cause.contains("announced address") {
+                    if cause.contains(ANNOUNCED_ADDRESS) {
                         found.problems = vec![format!("its master cannot be reached: {cause}")];
                     }
                     found

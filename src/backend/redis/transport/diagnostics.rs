@@ -6,7 +6,7 @@ use fred::types::config::Server;
 
 use super::{
     RedisNode,
-    reply::{timed_out, unreachable},
+    reply::{announced_address_advice, timed_out, unreachable},
     socket::{Purpose, Socket},
 };
 use crate::{backend::redis::protocol::acl, types::NodeFailure};
@@ -35,15 +35,8 @@ impl RedisNode {
         let (Some(master), NodeFailure::Unreachable { cause }) = (master, &failure) else {
             return failure;
         };
-        let settings = if self.connector.servers().is_clustered() {
-            "cluster-announce-ip and cluster-announce-port"
-        } else {
-            "`sentinel monitor`, replica-announce-ip and replica-announce-port"
-        };
-        unreachable(&format!(
-            "{cause}, at the master's announced address {master}; if this host cannot reach that \
-             address, as with Docker or NAT, correct {settings}"
-        ))
+        let advice = announced_address_advice(master, self.connector.servers().is_clustered());
+        unreachable(&format!("{cause}; {advice}"))
     }
 
     /// Appends the complete ACL rule if a data server has denied a command.

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use fred::error::{Error, ErrorKind};
+use fred::{
+    error::{Error, ErrorKind},
+    types::config::Server,
+};
 
 use crate::{
     backend::{
@@ -16,6 +19,7 @@ pub(super) const CLOSED: &str = "the connection was closed";
 /// twemproxy closes the connection when it receives a command that it does not support, such as `INFO`.
 pub(super) const CLOSED_IN_HANDSHAKE: &str = "the connection was closed during the handshake; the address may lead to \
     an unsupported proxy, such as twemproxy, or to a proxy whose server is down";
+pub(super) const ANNOUNCED_ADDRESS: &str = "the master's announced address";
 const MISSING_PASSWORD: &str =
     "the server requires a password (NOAUTH); add it to the URL, as in redis://:password@host";
 
@@ -44,6 +48,18 @@ pub(crate) fn failed_call(error: &Error, timeout: Duration) -> NodeFailure {
         // Usually an error reply. fred's remaining errors leave the outcome equally uncertain.
         _ => NodeFailure::Rejected { message: with_advice(details) },
     }
+}
+
+/// Names the server settings that decide the address of a `master` that has not replied.
+pub(super) fn announced_address_advice(master: &Server, is_cluster: bool) -> String {
+    let settings = if is_cluster {
+        "cluster-announce-ip and cluster-announce-port"
+    } else {
+        "`sentinel monitor`, replica-announce-ip and replica-announce-port"
+    };
+    format!(
+        "if this host cannot reach {ANNOUNCED_ADDRESS} {master}, as with Docker or NAT, correct {settings}"
+    )
 }
 
 /// Whether an error reply reports a temporary server state instead of refusing the command.

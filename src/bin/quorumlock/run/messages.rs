@@ -16,10 +16,9 @@ use crate::{
         verbose::{note_progress, prints_warnings},
     },
     process::is_ancestor,
-    settings::servers::Fleet,
+    settings::servers::{DEFAULT_TTL, Fleet},
 };
 
-const DEFAULT_TTL: Duration = Duration::from_secs(10);
 /// A free lock is granted within this time.
 const ANNOUNCE_AFTER: Duration = Duration::from_secs(1);
 const MIN_STUCK_AGE: Duration = Duration::from_secs(60);

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The TTL without --ttl, unless `max_ttl` is shorter.
-const DEFAULT_TTL: Duration = Duration::from_secs(10);
+pub(crate) const DEFAULT_TTL: Duration = Duration::from_secs(10);
 /// The node timeout for administrative commands.
 const ADMIN_NODE_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -31,7 +31,7 @@ use super::{
     report::{Master, Report, Topology},
     resolve::Evidence,
 };
-use crate::types::NodeName;
+use crate::{backend::redis::transport::reply::announced_address_advice, types::NodeName};
 
 #[derive(Default)]
 struct Peer {
@@ -332,22 +332,27 @@ impl Peers {
         let senders: BTreeSet<&String> =
             evidence.fresh.iter().map(|report| &report.sender).collect();
         let quorum = evidence.quorum();
-        // Only Cluster nodes count masters.
-        let is_sentinel = evidence.masters() == 0;
-        let too_few_replied = !senders.is_empty() && senders.len() < quorum;
-        let advice = if is_sentinel && too_few_replied {
-            "; if the unreachable sentinels are permanently gone, run SENTINEL RESET on each remaining one in turn \
-             (during a network partition, that can allow two holders)".to_owned()
-        } else {
-            self.unreached_master(round, shard).filter(|_| !is_sentinel).map_or_else(String::new, |master| {
-                format!(
-                    "; if this host cannot reach the master's announced address {master}, as with Docker or NAT, \
-                     correct cluster-announce-ip and cluster-announce-port"
-                )
-            })
-        };
+        let message = format!("no quorum on the current master, {quorum} must agree ({replies})");
 
-        format!("no quorum on the current master, {quorum} must agree ({replies}){advice}")
+        // Only Cluster nodes count masters.
+        let is_cluster = evidence.masters() > 0;
+        if is_cluster {
+            return match self.unreached_master(round, shard) {
+                Some(master) => {
+                    format!("{message}; {}", announced_address_advice(&master, is_cluster))
+                }
+                None => message,
+            };
+        }
+
+        let too_few_replied = !senders.is_empty() && senders.len() < quorum;
+        if too_few_replied {
+            return format!(
+                "{message}; if the unreachable sentinels are permanently gone, run SENTINEL RESET on each \
+                 remaining one in turn (during a network partition, that can allow two holders)"
+            );
+        }
+        message
     }
 
     /// Returns the address of a master that a peer reports, but that has not answered in `round`.

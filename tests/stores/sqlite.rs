@@ -1,6 +1,6 @@
 //! Locks in an SQLite file. `cli.rs` has the tests with several processes.
 
-use std::{fs, path::PathBuf, pin::pin, time::Duration};
+use std::{fs, ops::Range, path::PathBuf, pin::pin, time::Duration};
 
 use futures::{future::join_all, poll};
 use quorumlock::{
@@ -258,16 +258,53 @@ async fn truncation_of_a_young_file_starts_a_quarantine() {
     let mut detected = 0;
     for _ in 0..ROUNDS {
         let file = File::new();
+        let create = async || {
+            SqliteStore::open(file.path()).probe(&Probe::default()).await.unwrap();
+            sqlx::raw_sql("VACUUM").execute(&file.pool().await).await.unwrap();
+        };
+        create().await;
         let old = SqliteStore::open(file.path());
         old.probe(&Probe::default()).await.unwrap();
 
         fs::write(file.path(), "").unwrap();
-        SqliteStore::open(file.path()).probe(&Probe::default()).await.unwrap();
+        create().await;
 
         let written = old.put("x", None, &lock(SECOND)).await;
         detected += usize::from(matches!(written, Err(StoreError::Quarantined(_))));
     }
     assert!(detected >= ROUNDS / 2, "{detected}");
+}
+
+#[tokio::test]
+async fn file_with_a_stale_index_is_refused() {
+    const INDEX_OF_NAMES: Range<usize> = 2 * 4_096..3 * 4_096;
+    let (old, new) = (File::new(), File::new());
+    for file in [&old, &new] {
+        SqliteStore::open(file.path()).probe(&Probe::default()).await.unwrap();
+    }
+    let mut bytes = fs::read(new.path()).unwrap();
+    bytes[INDEX_OF_NAMES].copy_from_slice(&fs::read(old.path()).unwrap()[INDEX_OF_NAMES]);
+    fs::write(new.path(), bytes).unwrap();
+
+    let written = SqliteStore::open(new.path()).put("x", None, &lock(SECOND)).await;
+    assert!(written.unwrap_err().to_string().contains("corrupt"));
+    for builder in [Locker::builder(), Locker::builder().inspect_only()] {
+        let error = builder.urls(&new.url()).connect().await.unwrap_err();
+        assert!(error.to_string().contains("corrupt"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn random_size_follows_a_schema_that_is_still_being_created() {
+    let file = File::new();
+    let pool = file.pool().await;
+    let (create_table, _create_index) = SqliteStore::SCHEMA.split_once(';').unwrap();
+    sqlx::raw_sql(create_table).execute(&pool).await.unwrap();
+
+    SqliteStore::open(file.path()).probe(&Probe::default()).await.unwrap();
+    let roots = sqlx::query_scalar("SELECT rootpage FROM sqlite_master ORDER BY 1");
+    let roots: Vec<i64> = roots.fetch_all(&pool).await.unwrap();
+    assert_eq!(roots, [2, 3, 4, 5]);
 }
 
 #[tokio::test]

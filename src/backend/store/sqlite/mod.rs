@@ -23,7 +23,7 @@ use self::{
     batch::Batches,
     error::{Cause, classify, has},
     file::Database,
-    quarantine::Quarantine,
+    quarantine::{Quarantine, read_marker},
 };
 use super::{
     contract::Store,
@@ -80,8 +80,8 @@ const SYNCHRONOUS_EXTRA: i64 = 3;
 ///
 /// A new process grants held locks at once, and so does any client after a restore in place. A
 /// running client misses a truncation in WAL mode, or if other processes have refilled the file to
-/// exactly the same size and number of commits. It can then corrupt the file, so that every lock
-/// appears held. To make that rare, a new table reserves a random amount of space, up to 1 MiB.
+/// exactly the same size and number of commits. It can then grant a held lock, or corrupt the file.
+/// To make that rare, a new table gets a row of random size, up to 1 MiB.
 /// **To reset the file, stop the clients and delete it.**
 ///
 /// # Examples
@@ -298,6 +298,7 @@ impl Store for SqliteStore {
 
         // Both branches fail during a quarantine. Only `refresh` may write to the file.
         if probe.is_read_only {
+            read_marker(&mut self.database.turn().await).await?;
             self.quarantine.check(&self.database)?;
         } else {
             // From now on, a read may record in the file that the clock was set back.

@@ -13,25 +13,33 @@
 
 use std::time::Duration;
 
-use sqlx::Row;
+use sqlx::FromRow;
 
-use super::{error::classify, file::Database};
+use super::{
+    error::classify,
+    file::{Database, Turn},
+};
 use crate::{
     backend::store::error::{Result, StoreError},
     runtime::{Clock, Moment, Mutex},
     types::DEFAULT_TTL,
 };
 
-const READ_MARKER: &str = "SELECT version FROM quorumlock_entries WHERE name = x'ff00'";
-/// Adds up to 1 MiB of free pages, which later entries use.
-const RANDOMIZE_SIZE: &str = "
-    REPLACE INTO quorumlock_entries (version, name, data, ttl_ms, expires_ms)
-    VALUES (0, x'ff01', zeroblob(random() & 0xfffff), 0, 0);
-    DELETE FROM quorumlock_entries WHERE name = x'ff01'";
+/// Finds the marker in the index of names, and then in the table, as the write of a lock does.
+const READ_MARKER: &str = "
+    SELECT version, EXISTS (SELECT 1 FROM quorumlock_entries WHERE version = marker.version)
+    FROM quorumlock_entries marker WHERE name = x'ff00'";
 const CREATE_MARKER: &str = "
     INSERT OR IGNORE INTO quorumlock_entries (version, name, data, ttl_ms, expires_ms)
-    VALUES (-1 - abs(random() >> 1), x'ff00', x'', 0, 1 << 62);
-    SELECT version FROM quorumlock_entries WHERE name = x'ff00'";
+    VALUES (-1 - abs(random() >> 1), x'ff00', x'', 0, 1 << 62)";
+/// Adds a row of up to 1 MiB. Another client may still be creating the schema, whose pages must come
+/// first, because a connection also keeps their numbers across a truncation.
+const RANDOMIZE_SIZE: &str = concat!(
+    include_str!("schema.sql"),
+    "INSERT OR IGNORE INTO quorumlock_entries (version, name, data, ttl_ms, expires_ms)
+    VALUES (0, x'ff01', zeroblob(random() & 0xfffff), 0, 1 << 62)"
+);
+const CORRUPT: &str = "the file is corrupt, as after a truncation under running clients; stop all clients, and delete it";
 
 #[derive(Default)]
 pub(super) struct Quarantine(Mutex<State>);
@@ -76,14 +84,14 @@ impl Quarantine {
     pub(super) async fn refresh(&self, database: &Database) -> Result<i64> {
         // The turn lasts until the marker is noted, so that an older read cannot replace a newer one.
         let mut turn = database.turn().await;
-        let mut rows = classify(turn.fetch(|| READ_MARKER).await)?;
-        if rows.is_empty() {
+        let mut marker = read_marker(&mut turn).await?;
+        if marker.is_none() {
             // Locks must still work if the disk has no room for this.
             turn.fetch(|| RANDOMIZE_SIZE).await.ok();
-            rows = classify(turn.fetch(|| CREATE_MARKER).await)?;
+            classify(turn.fetch(|| CREATE_MARKER).await)?;
+            marker = read_marker(&mut turn).await?;
         }
-        let row = rows.first().ok_or(sqlx::Error::RowNotFound);
-        let marker = classify(row.and_then(|row| row.try_get(0)))?;
+        let marker = classify(marker.ok_or(sqlx::Error::RowNotFound))?;
         self.note(marker);
         self.check(database).map(|_| marker)
     }
@@ -94,4 +102,13 @@ impl Quarantine {
             state.emptied = Some(Clock::System.now());
         }
     }
+}
+
+/// Fails if the index and the table disagree on the marker, because every lock would appear held.
+pub(super) async fn read_marker(turn: &mut Turn<'_>) -> Result<Option<i64>> {
+    let rows = classify(turn.fetch(|| READ_MARKER).await)?;
+    let Some(row) = rows.first() else { return Ok(None) };
+
+    let (marker, is_in_table) = classify(FromRow::from_row(row))?;
+    if is_in_table { Ok(Some(marker)) } else { Err(StoreError::rejected(CORRUPT)) }
 }

@@ -279,15 +279,21 @@ async fn truncation_of_a_young_file_starts_a_quarantine() {
 async fn file_with_a_stale_index_is_refused() {
     const INDEX_OF_NAMES: Range<usize> = 2 * 4_096..3 * 4_096;
     let (old, new) = (File::new(), File::new());
-    for file in [&old, &new] {
-        SqliteStore::open(file.path()).probe(&Probe::default()).await.unwrap();
+    let running = SqliteStore::open(new.path());
+    for store in [&SqliteStore::open(old.path()), &running] {
+        store.probe(&Probe::default()).await.unwrap();
     }
     let mut bytes = fs::read(new.path()).unwrap();
     bytes[INDEX_OF_NAMES].copy_from_slice(&fs::read(old.path()).unwrap()[INDEX_OF_NAMES]);
     fs::write(new.path(), bytes).unwrap();
+    // A commit invalidates the running client's cache.
+    sqlx::raw_sql("PRAGMA user_version = 1").execute(&new.pool().await).await.unwrap();
 
-    let written = SqliteStore::open(new.path()).put("x", None, &lock(SECOND)).await;
-    assert!(written.unwrap_err().to_string().contains("corrupt"));
+    let error = running.probe(&Probe::default()).await.unwrap_err();
+    assert!(error.to_string().contains("corrupt"), "{error}");
+    for store in [&running, &SqliteStore::open(new.path())] {
+        store.put("x", None, &lock(SECOND)).await.unwrap_err();
+    }
     for builder in [Locker::builder(), Locker::builder().inspect_only()] {
         let error = builder.urls(&new.url()).connect().await.unwrap_err();
         assert!(error.to_string().contains("corrupt"), "{error}");

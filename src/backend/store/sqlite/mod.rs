@@ -23,7 +23,7 @@ use self::{
     batch::Batches,
     error::{Cause, classify, has},
     file::Database,
-    quarantine::{Quarantine, read_marker},
+    quarantine::{Marker, Quarantine},
 };
 use super::{
     contract::Store,
@@ -298,7 +298,8 @@ impl Store for SqliteStore {
 
         // Both branches fail during a quarantine. Only `refresh` may write to the file.
         if probe.is_read_only {
-            read_marker(&mut self.database.turn().await).await?;
+            let marker = Marker::read(&mut self.database.turn().await).await?;
+            marker.as_ref().map_or(Ok(()), Marker::verify)?;
             self.quarantine.check(&self.database)?;
         } else {
             // From now on, a read may record in the file that the clock was set back.

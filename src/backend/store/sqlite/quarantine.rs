@@ -32,13 +32,14 @@ const READ_MARKER: &str = "
 const CREATE_MARKER: &str = "
     INSERT OR IGNORE INTO quorumlock_entries (version, name, data, ttl_ms, expires_ms)
     VALUES (-1 - abs(random() >> 1), x'ff00', x'', 0, 1 << 62)";
-/// Adds a row of up to 1 MiB. Another client may still be creating the schema, whose pages must come
+/// Adds a row of up to `?1` bytes. Another client may still be creating the schema, whose pages must come
 /// first, because a connection also keeps their numbers across a truncation.
 const RANDOMIZE_SIZE: &str = concat!(
     include_str!("schema.sql"),
     "INSERT OR IGNORE INTO quorumlock_entries (version, name, data, ttl_ms, expires_ms)
-    VALUES (0, x'ff01', zeroblob(random() & 0xfffff), 0, 1 << 62)"
+    VALUES (0, x'ff01', zeroblob(abs(random() % ?1)), 0, 1 << 62)"
 );
+const MAX_PADDING: u32 = 1 << 20;
 const CORRUPT: &str = "the file is corrupt, as after a truncation under running clients; stop all clients, and delete it";
 
 #[derive(Default)]
@@ -84,16 +85,20 @@ impl Quarantine {
     pub(super) async fn refresh(&self, database: &Database) -> Result<i64> {
         // The turn lasts until the marker is noted, so that an older read cannot replace a newer one.
         let mut turn = database.turn().await;
-        let mut marker = read_marker(&mut turn).await?;
+        let mut marker = Marker::read(&mut turn).await?;
         if marker.is_none() {
-            // Locks must still work if the disk has no room for this.
-            turn.fetch(|| RANDOMIZE_SIZE).await.ok();
+            let limit = padding_limit(database.free_space());
+            // Locks must still work if a quota has no room for this.
+            turn.fetch(|| sqlx::query(RANDOMIZE_SIZE).bind(limit)).await.ok();
             classify(turn.fetch(|| CREATE_MARKER).await)?;
-            marker = read_marker(&mut turn).await?;
+            marker = Marker::read(&mut turn).await?;
         }
         let marker = classify(marker.ok_or(sqlx::Error::RowNotFound))?;
-        self.note(marker);
-        self.check(database).map(|_| marker)
+
+        // Even in a corrupt file, later writes must not use the previous marker.
+        self.note(marker.version);
+        marker.verify()?;
+        self.check(database).map(|_| marker.version)
     }
 
     fn note(&self, marker: i64) {
@@ -104,11 +109,42 @@ impl Quarantine {
     }
 }
 
-/// Fails if the index and the table disagree on the marker, because every lock would appear held.
-pub(super) async fn read_marker(turn: &mut Turn<'_>) -> Result<Option<i64>> {
-    let rows = classify(turn.fetch(|| READ_MARKER).await)?;
-    let Some(row) = rows.first() else { return Ok(None) };
+/// The marker in the index of names.
+pub(super) struct Marker {
+    version: i64,
+    is_in_table: bool,
+}
 
-    let (marker, is_in_table) = classify(FromRow::from_row(row))?;
-    if is_in_table { Ok(Some(marker)) } else { Err(StoreError::rejected(CORRUPT)) }
+impl Marker {
+    pub(super) async fn read(turn: &mut Turn<'_>) -> Result<Option<Self>> {
+        let rows = classify(turn.fetch(|| READ_MARKER).await)?;
+        let Some(row) = rows.first() else { return Ok(None) };
+        let (version, is_in_table) = classify(FromRow::from_row(row))?;
+        Ok(Some(Self { version, is_in_table }))
+    }
+
+    /// Fails if the table has another marker, because every lock would then appear held.
+    pub(super) fn verify(&self) -> Result<()> {
+        if self.is_in_table { Ok(()) } else { Err(StoreError::rejected(CORRUPT)) }
+    }
+}
+
+/// Leaves nearly all the `free_space` of a small disk to the locks.
+fn padding_limit(free_space: Option<u64>) -> u32 {
+    let share = free_space.and_then(|bytes| u32::try_from(bytes / 64).ok());
+    share.unwrap_or(MAX_PADDING).clamp(1, MAX_PADDING)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn padding_leaves_room_on_a_small_disk() {
+        assert_eq!(padding_limit(Some(512 * 1_024)), 8 * 1_024);
+        assert_eq!(padding_limit(Some(0)), 1);
+        for free_space in [Some(1 << 30), Some(u64::MAX), None] {
+            assert_eq!(padding_limit(free_space), MAX_PADDING);
+        }
+    }
 }

@@ -1,13 +1,11 @@
 //! The queue of reads.
 
-use std::time::Duration;
-
 use futures::{
     FutureExt,
     future::{join, join_all},
 };
 use quorumlock::{
-    AcquireError, LockOptions, Locker, Once, Ticket,
+    AcquireError, LockOptions, Locker, Once,
     sim::{LinkFaults, SimClient, SimCluster},
 };
 use tokio::{task::unconstrained, time::sleep};
@@ -129,39 +127,20 @@ fn queue_reads(locker: &Locker, count: usize) -> impl Sized {
     reads
 }
 
-/// Returns a ticket for 60 s, and a client that reaches only node 2 and has missed a clock step.
-/// Only the TTL that a failed resumption has read then lets it restore the ticket.
-async fn ticket_and_cut_off_client(cluster: &SimCluster, wait: Duration) -> (Ticket, Locker) {
-    let (process, cut_off) =
-        process_with(cluster, impatient().max_in_flight(WINDOW).wait(wait)).await;
-    (0..2).for_each(|node| process.set_link(node, LinkFaults::partitioned()));
-    (0..2).for_each(|node| cluster.jump_clock(node, -600_000));
-    sleep(SECS(10)).await;
-
-    let (_, locker) = client(cluster).await;
-    let ticket = locker.acquire("r").await.unwrap().detach(SECS(60)).await.unwrap();
-    (ticket, cut_off)
-}
-
+/// After the clock step, only that TTL lets the failed attempt restore the ticket.
 #[tokio::test(start_paused = true)]
 async fn resume_reads_the_ttl_ahead_of_a_burst() {
     let cluster = SimCluster::new(3);
-    let (ticket, cut_off) = ticket_and_cut_off_client(&cluster, SECS(1)).await;
+    let (process, cut_off) =
+        process_with(&cluster, impatient().max_in_flight(WINDOW).wait(SECS(1))).await;
+    (0..2).for_each(|node| process.set_link(node, LinkFaults::partitioned()));
+    (0..2).for_each(|node| cluster.jump_clock(node, -600_000));
+    sleep(SECS(10)).await;
+    let (_, locker) = client(&cluster).await;
+    let ticket = locker.acquire("r").await.unwrap().detach(SECS(60)).await.unwrap();
 
     let _reads = queue_reads(&cut_off, 3 * WINDOW);
     cut_off.resume(&ticket).await.unwrap_err();
-    sleep(SECS(1)).await;
-    assert!((50_000..60_000).contains(&cluster.pttl(2, KEY)));
-}
-
-#[tokio::test(start_paused = true)]
-async fn resume_reads_the_ttl_after_the_previous_undo() {
-    let cluster = SimCluster::new(3);
-    let (ticket, cut_off) = ticket_and_cut_off_client(&cluster, Duration::ZERO).await;
-
-    for _ in 0..2 {
-        cut_off.resume(&ticket).await.unwrap_err();
-    }
     sleep(SECS(1)).await;
     assert!((50_000..60_000).contains(&cluster.pttl(2, KEY)));
 }

@@ -81,7 +81,8 @@ const SYNCHRONOUS_EXTRA: i64 = 3;
 /// A new process grants held locks at once, and so does any client after a restore in place. A
 /// running client misses a truncation in WAL mode, or if other processes have refilled the file to
 /// exactly the same size and number of commits. It can then grant a held lock, or corrupt the file.
-/// To make that rare, a new table gets a row of random size, up to 1 MiB.
+/// To make that rare, a new table gets a row of random size, up to 1 MiB. The row takes at most 1/64
+/// of the disk's free space, so it protects less if under 64 MiB is free.
 /// **To reset the file, stop the clients and delete it.**
 ///
 /// # Examples

@@ -325,6 +325,23 @@ async fn locks_work_without_room_for_a_random_size() {
 }
 
 #[tokio::test]
+async fn random_size_leaves_a_quota_to_the_locks() {
+    const MAX_PAGES: u64 = 256;
+    // Without the limit, a file stays this small in one of 20 rounds.
+    const SMALL_FILE: u64 = 12 * 4_096;
+    for _ in 0..5 {
+        let file = File::new();
+        let options = SqliteConnectOptions::new().filename(file.path()).create_if_missing(true);
+        let options = options.pragma("max_page_count", MAX_PAGES.to_string());
+        let store = SqliteStore::from_pool(SqlitePool::connect_with(options).await.unwrap());
+
+        store.probe(&Probe::default()).await.unwrap();
+        let size = fs::metadata(file.path()).unwrap().len();
+        assert!(size <= SMALL_FILE, "{size}");
+    }
+}
+
+#[tokio::test]
 async fn lock_that_was_not_lost_does_not_lengthen_a_quarantine() {
     let file = File::new();
     let (old, new) = (SqliteStore::open(file.path()), SqliteStore::open(file.path()));

@@ -146,11 +146,6 @@ impl Database {
         Ok(())
     }
 
-    /// Returns the bytes that are available on the file's disk, if that is known.
-    pub(super) fn free_space(&self) -> Option<u64> {
-        free_space(&self.location)
-    }
-
     /// Returns the ID (on Unix, the inode) of the database file. If the ID has changed, records the
     /// time, from which locks are refused until those in the old file would have expired.
     ///
@@ -303,15 +298,4 @@ fn file_id(file: &Metadata) -> u64 {
 #[cfg(not(unix))]
 fn file_id(_: &Metadata) -> u64 {
     1
-}
-
-#[cfg(unix)]
-fn free_space(file: &Path) -> Option<u64> {
-    let disk = rustix::fs::statvfs(file).ok()?;
-    Some(disk.f_bavail.saturating_mul(disk.f_frsize))
-}
-
-#[cfg(not(unix))]
-fn free_space(_: &Path) -> Option<u64> {
-    None
 }

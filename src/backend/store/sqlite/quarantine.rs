@@ -4,12 +4,6 @@
 //! marker that its client knows, so a client detects a loss even if another process has already created
 //! the table again. The marker's name sorts after every key and it never expires, so clients that use
 //! no marker neither list nor sweep it.
-//!
-//! SQLite validates its page cache by the file's counts of commits, pages and free pages. A connection
-//! therefore misses a truncation if the new database has the same counts when it next reads, and its
-//! next write corrupts the file. Young files would often match, so each gets a random size before its
-//! marker. `PRAGMA shrink_memory` would rule out a match, but in the bundled SQLite it empties the
-//! cache of every connection in the process.
 
 use std::time::Duration;
 
@@ -18,6 +12,7 @@ use sqlx::FromRow;
 use super::{
     error::classify,
     file::{Database, Turn},
+    padding,
 };
 use crate::{
     backend::store::error::{Result, StoreError},
@@ -32,14 +27,6 @@ const READ_MARKER: &str = "
 const CREATE_MARKER: &str = "
     INSERT OR IGNORE INTO quorumlock_entries (version, name, data, ttl_ms, expires_ms)
     VALUES (-1 - abs(random() >> 1), x'ff00', x'', 0, 1 << 62)";
-/// Adds a row of up to `?1` bytes. Another client may still be creating the schema, whose pages must come
-/// first, because a connection also keeps their numbers across a truncation.
-const RANDOMIZE_SIZE: &str = concat!(
-    include_str!("schema.sql"),
-    "INSERT OR IGNORE INTO quorumlock_entries (version, name, data, ttl_ms, expires_ms)
-    VALUES (0, x'ff01', zeroblob(abs(random() % ?1)), 0, 1 << 62)"
-);
-const MAX_PADDING: u32 = 1 << 20;
 const CORRUPT: &str = "the file is corrupt, as after a truncation under running clients; stop all clients, and delete it";
 
 #[derive(Default)]
@@ -87,9 +74,8 @@ impl Quarantine {
         let mut turn = database.turn().await;
         let mut marker = Marker::read(&mut turn).await?;
         if marker.is_none() {
-            let limit = padding_limit(database.free_space());
             // Locks must still work if a quota has no room for this.
-            turn.fetch(|| sqlx::query(RANDOMIZE_SIZE).bind(limit)).await.ok();
+            padding::add(&mut turn).await.ok();
             classify(turn.fetch(|| CREATE_MARKER).await)?;
             marker = Marker::read(&mut turn).await?;
         }
@@ -126,25 +112,5 @@ impl Marker {
     /// Fails if the table has another marker, because every lock would then appear held.
     pub(super) fn verify(&self) -> Result<()> {
         if self.is_in_table { Ok(()) } else { Err(StoreError::rejected(CORRUPT)) }
-    }
-}
-
-/// Leaves nearly all the `free_space` of a small disk to the locks.
-fn padding_limit(free_space: Option<u64>) -> u32 {
-    let share = free_space.and_then(|bytes| u32::try_from(bytes / 64).ok());
-    share.unwrap_or(MAX_PADDING).clamp(1, MAX_PADDING)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn padding_leaves_room_on_a_small_disk() {
-        assert_eq!(padding_limit(Some(512 * 1_024)), 8 * 1_024);
-        assert_eq!(padding_limit(Some(0)), 1);
-        for free_space in [Some(1 << 30), Some(u64::MAX), None] {
-            assert_eq!(padding_limit(free_space), MAX_PADDING);
-        }
     }
 }

@@ -325,20 +325,40 @@ async fn locks_work_without_room_for_a_random_size() {
 }
 
 #[tokio::test]
-async fn random_size_leaves_a_quota_to_the_locks() {
-    const MAX_PAGES: u64 = 256;
-    // Without the limit, a file stays this small in one of 20 rounds.
-    const SMALL_FILE: u64 = 12 * 4_096;
-    for _ in 0..5 {
-        let file = File::new();
-        let options = SqliteConnectOptions::new().filename(file.path()).create_if_missing(true);
-        let options = options.pragma("max_page_count", MAX_PAGES.to_string());
-        let store = SqliteStore::from_pool(SqlitePool::connect_with(options).await.unwrap());
+async fn random_size_leaves_the_rest_of_a_quota_to_the_locks() {
+    // The application has used 15 of 16 MiB.
+    const MAX_PAGES: &str = "4096";
+    const FILL: &str = "CREATE TABLE reports AS SELECT zeroblob(15 << 20)";
+    // The schema, 1/64 of 1 MiB and a page split. 1/64 of the whole quota exceeds this in most rounds.
+    const MAX_GROWTH: u64 = 10 * 4_096;
+    let full = File::new();
+    sqlx::raw_sql(FILL).execute(&full.pool().await).await.unwrap();
 
-        store.probe(&Probe::default()).await.unwrap();
-        let size = fs::metadata(file.path()).unwrap().len();
-        assert!(size <= SMALL_FILE, "{size}");
+    for _ in 0..6 {
+        let file = File::new();
+        let before = fs::copy(full.path(), file.path()).unwrap();
+        let options = SqliteConnectOptions::new().filename(file.path());
+        let pool = SqlitePool::connect_with(options.pragma("max_page_count", MAX_PAGES)).await;
+
+        SqliteStore::from_pool(pool.unwrap()).probe(&Probe::default()).await.unwrap();
+        let growth = fs::metadata(file.path()).unwrap().len() - before;
+        assert!(growth <= MAX_GROWTH, "{growth}");
     }
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn file_behind_a_path_that_is_not_utf8_gets_a_random_size() {
+    use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
+
+    let file = File::new();
+    let target = file.path().with_file_name(OsStr::from_bytes(b"caf\xe9.db"));
+    fs::write(&target, "").unwrap();
+    std::os::unix::fs::symlink(target, file.path()).unwrap();
+
+    SqliteStore::open(file.path()).probe(&Probe::default()).await.unwrap();
+    let padding = sqlx::query("SELECT 1 FROM quorumlock_entries WHERE name = x'ff01'");
+    padding.fetch_one(&file.pool().await).await.unwrap();
 }
 
 #[tokio::test]

@@ -10,10 +10,11 @@ use sqlx::FromRow;
 
 use super::file::Turn;
 
-/// The file that SQLite has opened, for which a pool may have a URI, and the size to which it may grow.
-const FILE_AND_MAX_SIZE: &str = "
-    SELECT file, max_page_count * page_size
-    FROM pragma_database_list, pragma_max_page_count, pragma_page_size WHERE name = 'main'";
+/// The file that SQLite has opened, for which a pool may have a URI, with its size and its maximum size.
+const FILE_AND_SIZES: &str = "
+    SELECT file, page_count * page_size, max_page_count * page_size
+    FROM pragma_database_list, pragma_page_count, pragma_max_page_count, pragma_page_size
+    WHERE name = 'main'";
 /// Adds a row of up to `?1` bytes. Another client may still be creating the schema, whose pages must come
 /// first, because a connection also keeps their numbers across a truncation.
 const RANDOMIZE_SIZE: &str = concat!(
@@ -25,11 +26,12 @@ const MAX_PADDING: u32 = 1 << 20;
 
 /// Adds the row of random size, unless the table has one.
 pub(super) async fn add(turn: &mut Turn<'_>) -> sqlx::Result<()> {
-    let rows = turn.fetch(|| FILE_AND_MAX_SIZE).await?;
+    let rows = turn.fetch(|| FILE_AND_SIZES).await?;
     let row = rows.first().ok_or(sqlx::Error::RowNotFound)?;
-    let (file, max_size) = <(String, u64)>::from_row(row)?;
+    let (file, size, max_size) = <(Vec<u8>, u64, u64)>::from_row(row)?;
 
-    let limit = padding_limit(max_size.min(room_for(&file)));
+    let max_growth = max_size.min(process_file_size_limit()).saturating_sub(size);
+    let limit = padding_limit(max_growth.min(free_space(&file)));
     turn.fetch(|| sqlx::query(RANDOMIZE_SIZE).bind(limit)).await.map(drop)
 }
 
@@ -38,23 +40,29 @@ fn padding_limit(room: u64) -> u32 {
     u32::try_from(room / 64).unwrap_or(MAX_PADDING).clamp(1, MAX_PADDING)
 }
 
-/// Returns the bytes that the operating system lets `file` take, or `u64::MAX` if no limit is known.
+/// Returns the bytes that are available on the disk of `file`, or `u64::MAX` if that is unknown.
 #[cfg(unix)]
-fn room_for(file: &str) -> u64 {
-    use rustix::process::{Resource, getrlimit};
-
-    let free_space = match rustix::fs::statvfs(file) {
+fn free_space(file: &[u8]) -> u64 {
+    match rustix::fs::statvfs(file) {
         // A file system without a size, such as ramfs, reports no blocks.
         Ok(disk) if disk.f_blocks > 0 => disk.f_bavail.saturating_mul(disk.f_frsize),
         _ => u64::MAX,
-    };
-    // A write beyond this limit kills the process.
-    let size_limit = getrlimit(Resource::Fsize).current.unwrap_or(u64::MAX);
-    free_space.min(size_limit)
+    }
 }
 
 #[cfg(not(unix))]
-fn room_for(_: &str) -> u64 {
+fn free_space(_: &[u8]) -> u64 {
+    u64::MAX
+}
+
+/// A write beyond this limit kills the process.
+#[cfg(unix)]
+fn process_file_size_limit() -> u64 {
+    rustix::process::getrlimit(rustix::process::Resource::Fsize).current.unwrap_or(u64::MAX)
+}
+
+#[cfg(not(unix))]
+fn process_file_size_limit() -> u64 {
     u64::MAX
 }
 

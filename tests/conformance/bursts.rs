@@ -31,7 +31,8 @@ async fn redis() {
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd() {
     let servers = Etcds::with_args(1, &[]);
-    check(3_000, || Locker::builder().urls(&servers.urls().join(","))).await;
+    let urls = servers.urls().join(",").replace("http://", "etcd://");
+    check(3_000, || Locker::builder().urls(&urls)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -315,9 +315,14 @@ async fn random_size_follows_a_schema_that_is_still_being_created() {
 
 #[tokio::test]
 async fn locks_work_without_room_for_a_random_size() {
+    // Stands in for a disk quota, which the client cannot read.
+    const REJECT_PADDING: &str = "
+        CREATE TRIGGER quota BEFORE INSERT ON quorumlock_entries WHEN NEW.name = x'ff01'
+        BEGIN SELECT RAISE(ABORT, 'disk quota exceeded'); END";
     let file = File::new();
-    let options = SqliteConnectOptions::new().filename(file.path()).create_if_missing(true);
-    let pool = SqlitePool::connect_with(options.pragma("max_page_count", "6")).await.unwrap();
+    let pool = file.pool().await;
+    sqlx::raw_sql(SqliteStore::SCHEMA).execute(&pool).await.unwrap();
+    sqlx::raw_sql(REJECT_PADDING).execute(&pool).await.unwrap();
     let store = SqliteStore::from_pool(pool);
 
     store.probe(&Probe::default()).await.unwrap();

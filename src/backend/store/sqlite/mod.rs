@@ -83,8 +83,8 @@ const SYNCHRONOUS_EXTRA: i64 = 3;
 /// running client misses a truncation in WAL mode, or if other processes have refilled the file to
 /// exactly the same size and number of commits. It can then grant a held lock, or corrupt the file.
 /// To make that rare, a new table gets a row of random size, up to 1 MiB. The row takes at most 1/64
-/// of the room that the disk, `max_page_count` and `ulimit -f` leave, so it protects less if that is
-/// under 64 MiB.
+/// of the room that `max_page_count` and, on Unix, the disk and `ulimit -f` leave. It therefore
+/// protects less if that is under 64 MiB.
 /// **To reset the file, stop the clients and delete it.**
 ///
 /// # Examples

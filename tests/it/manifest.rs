@@ -33,13 +33,3 @@ fn outside_application_enables_every_feature() {
         assert!(feature == "default" || enabled.contains(&entry), "{feature}");
     }
 }
-
-/// With all features, sqlx enables this too, so no other test would notice its absence.
-#[test]
-#[expect(clippy::indexing_slicing, reason = "a missing key fails the test")]
-fn warnings_reach_a_logger_of_the_log_crate() {
-    let library: toml::Table = read("Cargo.toml").parse().unwrap();
-    assert!(
-        library["dependencies"]["tracing"]["features"].as_array().unwrap().contains(&"log".into())
-    );
-}

@@ -16,6 +16,8 @@ async fn check(calls: usize, builder: impl Fn() -> LockerBuilder) {
 
         assert!(!report.least_validity.is_zero(), "{burst:?} cost an unrelated lock");
         assert_eq!(report.unexplained_error(), None, "{burst:?}");
+        let successes = burst.calls.saturating_sub(report.errors.len());
+        assert!(successes >= burst.min_successes(), "{burst:?}: {:?}", report.errors.first());
         locker.shutdown().await;
     }
 }

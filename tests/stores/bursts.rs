@@ -21,6 +21,8 @@ async fn no_burst_delays_a_renewal() {
 
         assert!(report.least_validity > SECS(3), "{burst:?}: {:?}", report.least_validity);
         assert_eq!(report.unexplained_error(), None, "{burst:?}");
+        let successes = burst.calls - report.errors.len();
+        assert!(successes >= burst.min_successes(), "{burst:?}: {successes}");
     }
 }
 
@@ -53,4 +55,25 @@ async fn sets_that_the_client_can_renew_do_not_start_over() {
         set.run(sleep(SECS(5))).await.unwrap();
     });
     join_all(calls).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn free_permits_are_found_beside_busy_workers() {
+    let pool = Shape { writers: 10, batch: 1, commit: Duration::from_millis(30), declared: 10 };
+    let (_store, locker) = Limited::connect(pool).await;
+    let workers = join_all((0..50).map(async |worker| {
+        for round in 0.. {
+            let guard = locker.acquire(&format!("{worker}:{round}")).await.unwrap();
+            guard.release().await.ok();
+        }
+    }));
+    let calls = async {
+        sleep(SECS(2)).await;
+        drop(locker.permit("semaphore", 8).await.unwrap());
+        drop(locker.read("catalog").await.unwrap());
+    };
+    tokio::select! {
+        _ = workers => unreachable!(),
+        () = calls => {}
+    }
 }

@@ -239,3 +239,56 @@ async fn new_names_go_straight_to_a_known_master() {
     }
     assert_eq!(redirections, 2, "one for each master but the first");
 }
+
+fn connections_received(server: &Server) -> u32 {
+    server.info("stats")["total_connections_received"].parse().unwrap()
+}
+
+/// Assigns the slot of `name`, whose keys must have been deleted, to `target`.
+fn move_slot(cluster: &Cluster, name: &str, target: &Server) {
+    let slot = target.command(&["CLUSTER", "KEYSLOT", Fence::of(name).key()]).into_int();
+    let id = target.command(&["CLUSTER", "MYID"]).into_text().unwrap();
+    for server in cluster.servers() {
+        server.ok(&["CLUSTER", "SETSLOT", &slot.to_string(), "NODE", &id]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn calls_follow_the_slots_of_a_master_that_is_removed() {
+    let args = ["--cluster-require-full-coverage", "no"];
+    let cluster = Cluster::form((0..3).map(|_| Cluster::node(&args)).collect(), 3);
+    let redis = connect(&cluster.url());
+    let names: Vec<String> = (0..300).map(|number| number.to_string()).collect();
+    for name in &names {
+        Fence::of(name).claim(&redis, TOKEN).await.unwrap();
+    }
+    // Only the client's first node has redirected calls. It stays in the Cluster.
+    let mut servers: Vec<&Server> = cluster.servers().iter().collect();
+    servers.sort_by_key(|server| server.info("errorstats").contains_key("errorstat_MOVED"));
+    let [leaving, target, other] = servers[..] else { unreachable!() };
+
+    let keys = leaving.keys();
+    let is_leaving = |name: &&String| keys.iter().any(|key| key == Fence::of(name).key());
+    let moved: Vec<&String> = names.iter().filter(is_leaving).collect();
+    leaving.ok(&["FLUSHALL"]);
+    target.command(&["CLUSTER", "BUMPEPOCH"]);
+    moved.iter().for_each(|name| move_slot(&cluster, name, target));
+
+    // Only some of the slots are used before the master leaves.
+    let (used, unused) = moved.split_at(moved.len() / 2);
+    let before = connections_received(leaving);
+    for name in used {
+        Fence::of(name).claim(&redis, TOKEN).await.unwrap();
+    }
+    let reconnections = connections_received(leaving) - before;
+    assert!(used.len() > 20 && reconnections <= 1, "{reconnections}, with this test's own");
+
+    let id = leaving.command(&["CLUSTER", "MYID"]).into_text().unwrap();
+    target.ok(&["CLUSTER", "FORGET", &id]);
+    other.ok(&["CLUSTER", "FORGET", &id]);
+    leaving.ok(&["CLUSTER", "RESET"]);
+    for name in unused {
+        Fence::of(name).claim(&redis, TOKEN).await.unwrap();
+    }
+}

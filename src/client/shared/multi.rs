@@ -366,7 +366,11 @@ impl Locker {
         elapsed: Duration,
     ) -> AcquireError {
         let quorum = self.backend.quorum_size();
-        let attempt = FailedAttempt { quorum, nodes: lost.nodes(), attempts: 1, waited: elapsed };
+        let held_for = self.clock.now().since(lost.loss().granted_at());
+        let mut nodes = lost.nodes();
+        nodes.context.reached_max_hold = params.max_hold.filter(|max_hold| held_for >= *max_hold);
+
+        let attempt = FailedAttempt { quorum, nodes, attempts: 1, waited: elapsed };
         let ttl = params.ttl;
         let drift = params.drift.over(ttl);
         AcquireError::ValidityUsedUp { ttl, elapsed, drift, attempt }

@@ -137,8 +137,10 @@ impl Locker {
     /// and then `write(name)`. Then deploy code that takes only `read` or `write`. Store the two
     /// kinds of token separately, and check both while the code takes both locks.
     ///
-    /// The call times out like [`acquire`](Self::acquire). The wait for
-    /// readers counts towards [`max_hold`](crate::LockOptions::max_hold).
+    /// [`wait_timeout`](crate::LockerBuilder::wait_timeout) limits the wait for writers and readers.
+    /// It does not limit the check of the 64 read slots, which takes a request for each and can last
+    /// many seconds on a busy or distant server. For a strict deadline, wrap the call in a timeout.
+    /// Both steps count towards [`max_hold`](crate::LockOptions::max_hold).
     ///
     /// Metrics count only the acquisition of the [gate](Self::read), so the wait for readers
     /// appears as hold time. After such a wait, the call extends the gate as

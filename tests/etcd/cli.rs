@@ -21,11 +21,14 @@ fn output(urls: &str, args: &[&str]) -> String {
 #[test]
 fn doctor_and_status_reject_two_clusters() {
     let (a, b) = (Etcds::start(1), Etcds::start(1));
+    // The first member then votes before the conflict is known.
+    let slow = Proxy::start(b.port(0));
+    slow.delay(MS(20));
     for subcommand in ["doctor", "status"] {
         // A member that is slow to reply is not compared.
         support::eventually("a refusal", LIMIT, || {
             let output = Command::new(env!("CARGO_BIN_EXE_quorumlock"))
-                .env("QUORUMLOCK_NODES", format!("{},{}", url_list(&a), url_list(&b)))
+                .env("QUORUMLOCK_NODES", format!("{},etcd://{}", url_list(&a), slow.addr()))
                 .arg(subcommand)
                 .output()
                 .unwrap();

@@ -183,7 +183,13 @@ impl Monitor {
         tokio::select! {
             () = sleep(interval.saturating_sub(MIN_INTERVAL)) => {}
             () = self.member.suspected.notified(), if is_healthy => {}
-            () = self.member.cluster_ids.changed(conflict) => {}
+            () = self.member.cluster_ids.changed(conflict) => {
+                // The member must not appear to vote while the others are refused.
+                if is_healthy {
+                    let conflict = self.member.cluster_ids.conflict();
+                    self.publish(NodeState::Voting, conflict.as_ref(), members);
+                }
+            }
         }
         sleep(MIN_INTERVAL).await;
     }

@@ -18,7 +18,7 @@ use super::{
     member::Member,
     members::{Class, Members},
     monitor::Monitor,
-    timing::{HEDGE_DELAY, RETRY_TIMEOUT},
+    timing::HEDGE_DELAY,
 };
 use crate::{
     backend::{
@@ -30,7 +30,7 @@ use crate::{
             renewal::Renewals,
         },
         local_queue::LocalQueues,
-        status::{NodeEvents, NodeState, StatusReceiver},
+        status::{NodeState, StatusReceiver},
     },
     runtime::{Clock, Environment, Mutex},
     types::ConnectError,
@@ -117,17 +117,9 @@ impl Session {
     pub(super) async fn connected(&self, limit: Duration) -> Result<(), ConnectError> {
         let connected = wait_for_member(&self.nodes, limit).await;
         if let Some(Conflict { node, reason }) = self.members.cluster_ids.conflict() {
-            timeout(limit.min(RETRY_TIMEOUT), self.wait_for_refusals()).await.ok();
             return Err(ConnectError::Unfit { node, reason });
         }
         connected.map(|index| self.members.prefer(index))
-    }
-
-    /// Waits until the members that replied before a conflict was known report it too.
-    async fn wait_for_refusals(&self) {
-        let mut events = NodeEvents::new(self.nodes.iter());
-        let is_voting = |node: &StatusReceiver| node.status().state == NodeState::Voting;
-        while self.nodes.iter().any(is_voting) && events.next().await.is_some() {}
     }
 
     /// Keeps a client that connects lazily from locking before it has compared the clusters of the reachable members.

@@ -395,7 +395,7 @@ impl Claim {
             // The acquisition cannot wait, and `first` holds the lock.
             first => {
                 if !self.may_reappear {
-                    self.lease.has_not_entered();
+                    self.lease.has_no_key();
                 }
                 Err(self.contended_error(first, &response).await)
             }

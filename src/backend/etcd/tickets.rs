@@ -111,6 +111,7 @@ impl Claim {
         if !is_detached || self.session.renewals.check_open().is_err() {
             return Err(DetachError::Lost);
         }
+        self.lease.has_no_key();
         // From here on, the lease is left to expire instead of being revoked.
         ticket_lease.detach();
         let origin = self.session.origin(&reply);

@@ -21,11 +21,25 @@ pub(crate) struct Release {
     pub(crate) ended: Ended,
     /// Set for a failed attempt to resume, which restores the detached lock until this time instead.
     pub(crate) undo_until: Option<Moment>,
-    /// Whether a caller waits for the replies.
-    pub(crate) is_awaited: bool,
+    pub(crate) kind: ReleaseKind,
+}
+
+/// What depends on a release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReleaseKind {
+    /// A caller waits for the replies, so it overtakes the other kinds.
+    Awaited,
+    /// The lock stays held until it arrives.
+    Background,
+    /// At most a minority still has the key, so a program need not wait for it before it exits.
+    Leftover,
 }
 
 impl Release {
+    pub(super) fn frees_lock(&self) -> bool {
+        self.kind != ReleaseKind::Leftover
+    }
+
     pub(super) fn key(&self) -> &Key {
         self.ended.key()
     }
@@ -92,6 +106,10 @@ impl PendingReleases {
 
     pub(super) fn len(&self) -> usize {
         self.entries.len()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Release> {
+        self.entries.values().map(|entry| &entry.release)
     }
 
     /// The size of the releases in flight that [`next`](Self::next) has returned.
@@ -289,7 +307,7 @@ mod tests {
         Release {
             ended: Ended::by_shutdown(Key::new("k"), owner),
             undo_until: None,
-            is_awaited: false,
+            kind: ReleaseKind::Background,
         }
     }
     use crate::types::Answer;

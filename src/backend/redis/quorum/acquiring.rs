@@ -6,7 +6,7 @@
 use crate::{
     backend::redis::{
         by_owner::ByOwner,
-        driver::{NodeDriver, Release},
+        driver::{NodeDriver, Release, ReleaseKind},
         safety::Ended,
     },
     runtime::{Moment, Mutex, MutexGuard},
@@ -55,8 +55,11 @@ impl Acquiring {
     pub(crate) fn release_all(&self, drivers: &[NodeDriver]) {
         let by_owner = self.by_owner().take_sorted();
         for (owner, Attempt { key, undo_until, nodes }) in by_owner {
-            let release =
-                Release { ended: Ended::by_shutdown(key, owner), undo_until, is_awaited: false };
+            let release = Release {
+                ended: Ended::by_shutdown(key, owner),
+                undo_until,
+                kind: ReleaseKind::Background,
+            };
             for (index, driver) in drivers.iter().enumerate() {
                 if nodes & node_bit(index) != 0 {
                     driver.release(release.clone(), None);

@@ -10,7 +10,7 @@ use tokio::{sync::oneshot, time::timeout};
 use super::{Quorum, claim::Claim, decision::decide};
 use crate::{
     backend::redis::{
-        driver::{NodeDriver, Reading, Release},
+        driver::{NodeDriver, Reading, Release, ReleaseKind},
         safety::{Ended, tally::Decision},
     },
     runtime::Moment,
@@ -163,21 +163,23 @@ impl Quorum {
         &self,
         key: &Key,
         id: TicketId,
+        kind: ReleaseKind,
         is_selected: impl Fn(usize) -> bool,
     ) {
         for (index, driver) in self.drivers.iter().enumerate() {
             if is_selected(index) {
                 let ended = Ended::ticket(key.clone(), id);
-                driver.release(Release { ended, undo_until: None, is_awaited: false }, None);
+                driver.release(Release { ended, undo_until: None, kind }, None);
             }
         }
     }
 
-    /// Releases a detached lock on the nodes that its ticket lists, and on the others that reply.
+    /// Releases a detached lock that no quorum has any more: on the nodes that its ticket lists, and on
+    /// the others that reply.
     ///
     /// A node that stays down therefore gets no release for the tickets that were issued without it.
     pub(crate) fn end_ticket(&self, key: &Key, id: TicketId, lineages: &[Option<u64>]) {
-        self.release_detached(key, id, |index| {
+        self.release_detached(key, id, ReleaseKind::Leftover, |index| {
             let is_listed = matches!(lineages.get(index), Some(Some(_)));
             is_listed || self.drivers.get(index).is_some_and(NodeDriver::is_responsive)
         });

@@ -10,7 +10,7 @@ use crate::{
         capacity::Class,
         redis::{
             driver::{
-                Release, ReplyTo,
+                Release, ReleaseKind, ReplyTo,
                 connection::Connection,
                 in_flight::{Call, Limits},
             },
@@ -30,7 +30,7 @@ impl<N: Node> Worker<N> {
         self.admission.gate.released(&release.ended);
 
         // A caller's timeout leaves no time for the window to grow.
-        let goes_ahead = release.is_awaited
+        let goes_ahead = release.kind == ReleaseKind::Awaited
             && self.calls.releases() < self.max_releases()
             && self.may_send_ahead();
         if !goes_ahead {

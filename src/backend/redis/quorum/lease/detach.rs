@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::Lease;
 use crate::{
     backend::redis::{
+        driver::ReleaseKind,
         quorum::{Quorum, acquiring::ALL_NODES, round::Round},
         safety::{
             Reply, Request,
@@ -43,7 +44,8 @@ impl Drop for Cleanup<'_> {
         // This comes first, because it cancels the swaps that have not been sent.
         self.lease.release_in_background();
         let quorum = self.lease.quorum();
-        quorum.release_detached(self.key, self.id, |index| {
+        let kind = self.lease.state().claim.release_kind;
+        quorum.release_detached(self.key, self.id, kind, |index| {
             self.must_release.get(index) == Some(&true)
         });
         quorum.acquiring.remove(self.id.owner());
@@ -138,6 +140,7 @@ impl Lease {
         }
 
         cleanup.keep_on_confirmed_nodes(&lineages);
+        self.state().claim.release_kind = ReleaseKind::Leftover;
         Ok(Ticket { name: name.to_owned(), id, expires_ms, origin: quorum.origin(lineages) })
     }
 

@@ -37,7 +37,7 @@ use crate::{
         loss_log::Terms,
         metrics::Reason,
         redis::{
-            driver::ReplyTo,
+            driver::{ReleaseKind, ReplyTo},
             safety::{Reply, tally::Ownership},
         },
     },
@@ -342,7 +342,7 @@ impl Lease {
 
     /// Releases the lock and waits for a majority to confirm that it was still held.
     pub(crate) async fn release(&self) -> Result<(), ReleaseError> {
-        self.state().claim.prioritize_release();
+        self.state().claim.release_kind = ReleaseKind::Awaited;
         self.release_in_background();
         let (was_lost, round) = {
             let mut state = self.state();

@@ -1,21 +1,19 @@
 //! Pauses or kills a simulated client process while virtual time advances.
 
-use std::{
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll, Waker},
-};
+use std::sync::Arc;
 
-use crate::runtime::mutex::{Mutex, MutexGuard};
+use tokio::sync::Notify;
+
+use crate::runtime::mutex::Mutex;
 
 /// Controls whether the tasks of one simulated process are polled.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Gate(Arc<Mutex<State>>);
+pub(crate) struct Gate(Arc<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    position: Position,
-    waiting: Vec<Waker>,
+    position: Mutex<Position>,
+    turned: Notify,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,20 +26,14 @@ enum Position {
 }
 
 impl Gate {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock()
-    }
-
-    fn turn(&self, position: Position) {
-        let waiting = {
-            let mut state = self.state();
-            // A killed process cannot be resumed.
-            if state.position != Position::Dead {
-                state.position = position;
-            }
-            std::mem::take(&mut state.waiting)
-        };
-        waiting.into_iter().for_each(Waker::wake);
+    fn turn(&self, new_position: Position) {
+        let mut position = self.0.position.lock();
+        // A killed process cannot be resumed.
+        if *position != Position::Dead {
+            *position = new_position;
+        }
+        drop(position);
+        self.0.turned.notify_waiters();
     }
 
     /// Pauses all tasks at their next poll.
@@ -59,42 +51,27 @@ impl Gate {
         self.turn(Position::Dead);
     }
 
-    /// Wraps a task of this process. The result is `None` if the process is killed first.
-    pub(crate) fn guard<F: Future>(&self, task: F) -> Gated<F> {
-        Gated { gate: self.clone(), task: Some(Box::pin(task)) }
-    }
-}
-
-/// A task that is only polled while its gate is open.
-#[derive(Debug)]
-pub(crate) struct Gated<F> {
-    gate: Gate,
-    task: Option<Pin<Box<F>>>,
-}
-
-impl<F: Future> Future for Gated<F> {
-    type Output = Option<F::Output>;
-
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let this = self.get_mut();
-        let position = {
-            let mut state = this.gate.state();
-            // Register on every poll, so that a kill also wakes tasks that are waiting on other
-            // events.
-            if !state.waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
-                state.waiting.push(cx.waker().clone());
+    /// Wraps a task of this process, which is only polled while the gate is open. The result is
+    /// `None` if the process is killed first.
+    pub(crate) fn guard<F: Future>(
+        &self,
+        task: F,
+    ) -> impl Future<Output = Option<F::Output>> + use<F> {
+        let state = Arc::clone(&self.0);
+        let mut task = Box::pin(task);
+        async move {
+            loop {
+                let turned = state.turned.notified();
+                let position = *state.position.lock();
+                if position == Position::Dead {
+                    return None;
+                }
+                tokio::select! {
+                    biased;
+                    () = turned => {}
+                    output = &mut task, if position == Position::Open => return Some(output),
+                }
             }
-            state.position
-        };
-
-        match (position, &mut this.task) {
-            (Position::Dead, task) => {
-                *task = None;
-                Poll::Ready(None)
-            }
-            (Position::Closed, _) => Poll::Pending,
-            (Position::Open, None) => Poll::Ready(None),
-            (Position::Open, Some(task)) => task.as_mut().poll(cx).map(Some),
         }
     }
 }

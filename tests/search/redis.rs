@@ -86,7 +86,7 @@ impl Redis {
         let drawn = dice.pick(&[Persistence::None, Persistence::EverySec, Persistence::Always]);
         let persistence = if is_trusted { Persistence::Always } else { drawn };
         let (may_evict, may_kill) = (dice.chance(30) && !is_trusted, dice.chance(80));
-        cluster.send_together(dice.pick(&[1, 8]));
+        cluster.send_together(dice.pick(&[1, 8, 128, 128]));
         // With few tokens issued, the real step of 64 would mask a lost counter.
         cluster.count_in_steps(dice.pick(&[1, 1, 3, 64]));
         for node in 0..cluster.len() {

@@ -16,6 +16,7 @@
 )]
 
 mod fixture;
+mod processes;
 mod types;
 mod backend;
 mod client;

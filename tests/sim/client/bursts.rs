@@ -4,16 +4,13 @@ use futures::{
     FutureExt,
     future::{join, join_all},
 };
-use quorumlock::{
-    LockOptions,
-    sim::{LinkFaults, SimCluster},
-};
+use quorumlock::{LockOptions, sim::LinkFaults};
 use tokio::time::sleep;
 
 use crate::{
     fixture::{
-        ANOTHER, KEY, connect, hold_on_two, new_fleet, pass, process, process_with, set_round_trip,
-        succeed, timed,
+        ANOTHER, KEY, connect, hold_on_two, new_cluster, new_fleet, pass, process, process_with,
+        set_round_trip, succeed, timed,
     },
     support::{
         bursts::{Burst, Call, Names},
@@ -23,7 +20,7 @@ use crate::{
 
 /// Scales the client's limit and its link down, so that a few hundred calls overload them.
 async fn check(burst: Burst) {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let other = connect(&cluster).await;
     let (process, locker) = process_with(&cluster, new_fleet().max_in_flight(32)).await;
     process.limit_upload(300_000);
@@ -52,7 +49,7 @@ async fn stampede_on_a_held_lock_is_served() {
 
 #[tokio::test(start_paused = true)]
 async fn burst_of_detaches_and_resumptions_keeps_every_lock() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (_, locker) = process_with(&cluster, new_fleet().max_in_flight(16)).await;
     let guards =
         join_all((0..50).map(async |n| locker.acquire(&format!("r{n}")).await.unwrap())).await;
@@ -67,7 +64,7 @@ async fn burst_of_detaches_and_resumptions_keeps_every_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn burst_on_new_semaphores_leaves_room_for_other_calls() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (process, locker) = process_with(&cluster, new_fleet().max_in_flight(16)).await;
     set_round_trip(&cluster, &process, 20);
 
@@ -86,7 +83,7 @@ async fn burst_on_new_semaphores_leaves_room_for_other_calls() {
 
 #[tokio::test(start_paused = true)]
 async fn waiters_for_full_semaphores_do_not_delay_a_free_one() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (process, locker) = process_with(&cluster, new_fleet().max_in_flight(16)).await;
     set_round_trip(&cluster, &process, 40);
     let waiters = join_all((0..200).map(async |n| {
@@ -108,7 +105,7 @@ async fn waiters_for_full_semaphores_do_not_delay_a_free_one() {
 
 #[tokio::test(start_paused = true)]
 async fn waiter_for_a_permit_does_not_queue_for_every_slot_in_an_outage() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = connect(&cluster).await;
     (0..2).for_each(|node| cluster.crash(node));
     let before = cluster.operations();
@@ -120,7 +117,7 @@ async fn waiter_for_a_permit_does_not_queue_for_every_slot_in_an_outage() {
 
 #[tokio::test(start_paused = true)]
 async fn try_run_does_not_take_a_failed_read_for_rivals() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let settings = new_fleet().max_in_flight(4).node_timeout(MS(20));
     let (process, locker) = process_with(&cluster, settings).await;
     set_round_trip(&cluster, &process, 80);
@@ -137,7 +134,7 @@ async fn try_run_does_not_take_a_failed_read_for_rivals() {
 
 #[tokio::test(start_paused = true)]
 async fn try_run_does_not_skip_a_free_lock_beside_an_overloaded_node() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (process, locker) = process_with(&cluster, new_fleet().max_in_flight(4)).await;
     cluster.set_key(0, KEY, ANOTHER, Some(HOUR));
     process.set_link(2, LinkFaults::latency(75, 75));
@@ -156,7 +153,7 @@ async fn try_run_does_not_skip_a_free_lock_beside_an_overloaded_node() {
 
 #[tokio::test(start_paused = true)]
 async fn try_run_skips_beside_a_holder_that_a_failed_node_hides() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (holder, (_, locker)) = (connect(&cluster).await, process(&cluster).await);
     let _guard = hold_on_two(&cluster, &holder).await;
     cluster.crash(0);
@@ -166,7 +163,7 @@ async fn try_run_skips_beside_a_holder_that_a_failed_node_hides() {
 
 #[tokio::test(start_paused = true)]
 async fn throttled_waiters_report_an_outage_and_not_a_holder() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (_, locker) = process_with(&cluster, new_fleet().wait(MS(100))).await;
     cluster.crash(0);
     sleep(MS(10)).await;
@@ -180,7 +177,7 @@ async fn throttled_waiters_report_an_outage_and_not_a_holder() {
 
 #[tokio::test(start_paused = true)]
 async fn try_run_does_not_skip_a_free_lock_beside_unpolled_calls() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (_, locker) = process(&cluster).await;
     (0..3).for_each(|node| cluster.set_key(node, KEY, ANOTHER, Some(MS(100))));
     let mut calls: Vec<_> = (0..256).map(|_| locker.try_acquire("r").boxed()).collect();
@@ -194,7 +191,7 @@ async fn try_run_does_not_skip_a_free_lock_beside_unpolled_calls() {
 
 #[tokio::test(start_paused = true)]
 async fn read_of_a_free_lock_does_not_wait_for_a_slow_minority() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (process, locker) = process(&cluster).await;
     process.set_link(2, LinkFaults::latency(75, 75));
     let (holder, took) = timed(locker.holder("r")).await;

@@ -2,21 +2,21 @@
 
 use std::future::pending;
 
-use quorumlock::{AcquireError, Locker, Schedule, sim::SimCluster, store::MemoryStore};
+use quorumlock::{AcquireError, Locker, Schedule, store::MemoryStore};
 use tokio::{
     runtime::Builder,
     time::{sleep, timeout},
 };
 
 use crate::{
-    fixture::{connect, connect_in, delete, new_fleet, pass, process},
+    fixture::{connect, connect_in, delete, new_cluster, new_fleet, pass, process},
     logs::Logs,
     support::timing::{MINUTE, MS, SECS},
 };
 
 #[tokio::test(start_paused = true)]
 async fn waiter_learns_the_age_of_the_holder() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let store = MemoryStore::new();
     let on_store =
         async || Locker::builder().sim(&cluster).store(store.clone()).connect().await.unwrap();
@@ -53,7 +53,7 @@ async fn check_only_received_locks_are_lost<G>(
     let logs = Logs::default();
     let _capture = logs.capture_warnings();
     let losses = || logs.take().into_iter().filter(|line| line.contains("lock lost")).count();
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (process, locker) = process(&cluster).await;
     let blocker = connect(&cluster).await.acquire(blocker).await.unwrap();
 
@@ -94,7 +94,7 @@ async fn only_locks_that_a_caller_has_received_are_reported_as_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn waiter_for_a_shared_lock_learns_how_to_find_a_stuck_holder() {
-    let locker = connect(&SimCluster::new(1)).await;
+    let locker = connect(&new_cluster(1)).await;
     let _guards = (locker.permit("p", 1).await.unwrap(), locker.read("r").await.unwrap());
     for error in [locker.permit("p", 1).await.unwrap_err(), locker.write("r").await.unwrap_err()] {
         assert!(error.to_string().contains("if a holder is stuck"), "{error}");
@@ -125,7 +125,7 @@ fn exit_is_silent_if_only_a_minority_misses_a_release() {
         let _capture = logs.capture_warnings();
         Builder::new_current_thread().enable_all().start_paused(true).build().unwrap().block_on(
             async {
-                let cluster = SimCluster::new(3);
+                let cluster = new_cluster(3);
                 let guard = connect(&cluster).await.acquire("r").await.unwrap();
                 (0..frozen).for_each(|node| cluster.freeze(node));
                 guard.release().await.ok();
@@ -137,7 +137,7 @@ fn exit_is_silent_if_only_a_minority_misses_a_release() {
 
 #[tokio::test(start_paused = true)]
 async fn swapped_node_names_are_reported_until_their_client_stops() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let correct =
         connect_in(&cluster.client().with_list(&[("a", 0), ("b", 1), ("c", 2)]), new_fleet()).await;
     let mistaken = cluster.client().with_list(&[("a", 1), ("b", 0), ("c", 2)]);

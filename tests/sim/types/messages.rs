@@ -2,17 +2,20 @@
 
 use std::fmt::{Debug, Display};
 
-use quorumlock::{LockOptions, Locker, OnceError, OptionsError, sim::SimCluster};
+use quorumlock::{LockOptions, Locker, OnceError, OptionsError};
 use tokio::time::sleep;
 
 use crate::{
-    fixture::{connect, one_client, report_token, succeed},
-    support::timing::{HOUR, SECOND},
+    fixture::{
+        connect, new_cluster, new_fleet, one_client, process_with, report_token, set_round_trip,
+        succeed,
+    },
+    support::timing::{HOUR, MS, SECOND, SECS},
 };
 
 #[tokio::test(start_paused = true)]
 async fn errors_name_the_lock_and_group_nodes() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = Locker::builder().sim(&cluster).new_fleet().connect().await.unwrap();
     let guard = locker.acquire("a\n").await.unwrap();
     (0..3).for_each(|node| cluster.freeze(node));
@@ -27,7 +30,7 @@ async fn errors_name_the_lock_and_group_nodes() {
 
 #[tokio::test(start_paused = true)]
 async fn only_a_quarantine_comes_with_advice_to_wait() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let locker = Locker::builder().sim(&cluster).new_fleet().connect().await.unwrap();
     cluster.set_error(0, Some("NOPERM this user has no permissions to run this command"));
     sleep(10 * SECOND).await;
@@ -38,7 +41,7 @@ async fn only_a_quarantine_comes_with_advice_to_wait() {
 #[tokio::test(start_paused = true)]
 async fn only_a_wait_that_has_timed_out_names_its_option() {
     let names_option = |error: &dyn Display| error.to_string().contains("raise wait_timeout");
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let locker = connect(&cluster).await.with_options(LockOptions::new().wait_timeout(SECOND));
     let guards = (locker.acquire("a").await, locker.permit("p", 1).await, locker.read("r").await);
     assert!(names_option(&locker.acquire("a").await.unwrap_err()));
@@ -48,7 +51,7 @@ async fn only_a_wait_that_has_timed_out_names_its_option() {
     assert!(!names_option(&locker.try_acquire("a").await.unwrap_err()));
     drop(guards);
 
-    let empty = SimCluster::new(1);
+    let empty = new_cluster(1);
     let quarantined = Locker::builder().sim(&empty).existing_fleet();
     let locker = quarantined.wait_timeout(SECOND).connect().await.unwrap();
     assert!(names_option(&locker.acquire("a").await.unwrap_err()));
@@ -79,7 +82,7 @@ async fn healthy_minority_does_not_look_hung() {
 
 #[tokio::test(start_paused = true)]
 async fn errors_name_the_requested_permit_or_read_write_lock() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let locker = Locker::builder().sim(&cluster).wait_timeout(SECOND).connect().await.unwrap();
     let guards = [
         ("a permit of \"p\"", locker.permit("p", 1).await.unwrap()),
@@ -114,7 +117,7 @@ async fn errors_name_the_requested_permit_or_read_write_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn invalid_names_are_reported_without_their_suffixes() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let locker = Locker::builder().sim(&cluster).raw_lock_keys().connect().await.unwrap();
     for len in [1_021, 2_000] {
         let name = "x".repeat(len);
@@ -131,7 +134,7 @@ async fn invalid_names_are_reported_without_their_suffixes() {
 
 #[tokio::test(start_paused = true)]
 async fn holder_shows_when_it_first_requested_the_lock() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let locker = Locker::builder().sim(&cluster).connect().await.unwrap();
     let first = locker.acquire("a").await.unwrap();
     let (second, ()) = tokio::join!(locker.acquire("a"), async {
@@ -187,4 +190,25 @@ async fn debug_output_of_errors_is_their_message() {
     check(guard.release().await.unwrap_err());
     // The job's error need not implement `Display`.
     assert_eq!(format!("{:?}", OnceError::<(), _>::Body([7])), "the job failed: [7]");
+}
+
+#[tokio::test(start_paused = true)]
+async fn lock_that_expires_during_acquisition_names_the_limit() {
+    let cluster = new_cluster(3);
+    let (process, locker) =
+        process_with(&cluster, new_fleet().wait(MS(0)).node_timeout(MS(120))).await;
+    set_round_trip(&cluster, &process, 100);
+    let limited = |max_hold| locker.with_options(LockOptions::new().max_hold(max_hold));
+
+    let before_the_grant = limited(MS(50)).acquire("r").await.unwrap_err();
+    let during_the_drain = limited(MS(150)).write("r").await.unwrap_err();
+    for error in [before_the_grant, during_the_drain] {
+        let message = error.to_string();
+        assert!(message.ends_with("raise max_hold") && !message.contains("TTL"), "{message}");
+    }
+
+    let unrenewed = LockOptions::new().ttl(MS(280)).without_renewal().max_hold(SECS(60));
+    let unrenewed = locker.with_options(unrenewed);
+    let message = unrenewed.write("other").await.unwrap_err().to_string();
+    assert!(message.ends_with("raise the TTL"), "{message}");
 }

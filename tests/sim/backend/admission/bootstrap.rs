@@ -4,11 +4,14 @@ use std::time::Duration;
 
 use quorumlock::{
     Locker, LockerBuilder,
-    sim::{LinkFaults, Persistence, SimCluster},
+    sim::{LinkFaults, Persistence},
 };
 use tokio::time::timeout;
 
-use crate::support::timing::{MS, SECOND};
+use crate::{
+    fixture::new_cluster,
+    support::timing::{MS, SECOND},
+};
 
 const NODES: usize = 3;
 /// The quarantine for the default TTL, including drift.
@@ -19,7 +22,7 @@ const SHORT_DELAY: Duration = Duration::from_millis(300);
 /// Restarts all nodes empty while a lock is held, optionally partitioning the holder. Returns how
 /// long a new client waits for the lock, and the holder's remaining validity.
 async fn all_is_lost(builder: fn() -> LockerBuilder, is_cut_off: bool) -> (Duration, Duration) {
-    let cluster = SimCluster::new(NODES);
+    let cluster = new_cluster(NODES);
     let (holder, other) = (cluster.client(), cluster.client());
     let locker = builder().sim_client(&holder).without_renewal().connect().await.unwrap();
     let guard = locker.acquire_fenced("r").await.unwrap();
@@ -61,7 +64,7 @@ async fn one_existing_client_enforces_the_full_quarantine() {
 #[tokio::test(start_paused = true)]
 async fn concurrent_clients_bootstrap_one_fleet() {
     for apart in [0, 1, 100, 700, 1_100] {
-        let cluster = SimCluster::new(NODES);
+        let cluster = new_cluster(NODES);
         let start = async |after: u64| {
             tokio::time::sleep(MS(after)).await;
             let locker = Locker::builder().sim(&cluster).connect().await.unwrap();
@@ -76,7 +79,7 @@ async fn concurrent_clients_bootstrap_one_fleet() {
 
 #[tokio::test(start_paused = true)]
 async fn short_lived_clients_eventually_acquire_after_a_restart() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     cluster.set_persistence(0, Persistence::Always);
     let job = async || {
         let locker = Locker::builder().sim(&cluster).connect().await.unwrap();

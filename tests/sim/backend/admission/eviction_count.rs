@@ -6,7 +6,10 @@ use quorumlock::{
 };
 use tokio::time::sleep;
 
-use crate::{fixture::connect_with, support::timing::SECS};
+use crate::{
+    fixture::{connect_with, new_cluster},
+    support::timing::SECS,
+};
 
 const MARKER: &str = "quorumlock:marker";
 
@@ -31,7 +34,7 @@ async fn eviction_around_a_policy_change_starts_a_quarantine() {
     for (policy, cause) in
         [("volatile-lru", "it evicted keys"), ("noeviction", "count has changed")]
     {
-        let cluster = SimCluster::new(1);
+        let cluster = new_cluster(1);
         let connect =
             async || Locker::builder().sim(&cluster).ttl(SECS(60)).connect().await.unwrap();
         let (holder, rival) = (connect().await, connect().await);
@@ -51,7 +54,7 @@ async fn marker_without_a_count_is_adopted_only_if_no_lock_can_have_been_evicted
     for (has_evicted, policy, is_adopted) in
         [(false, "volatile-lru", true), (true, "noeviction", true), (true, "volatile-lru", false)]
     {
-        let cluster = SimCluster::new(1);
+        let cluster = new_cluster(1);
         connect_with(&cluster, Locker::builder()).await.shutdown().await;
         let released = cluster.keys(0)[MARKER].replace("\nevicted_keys: 0", "");
         cluster.set_key(0, MARKER, Some(&released), None);
@@ -69,7 +72,7 @@ async fn marker_without_a_count_is_adopted_only_if_no_lock_can_have_been_evicted
 
 #[tokio::test(start_paused = true)]
 async fn evictions_before_the_admission_do_not_prevent_reclaiming() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     evict(&cluster, false, "noeviction");
     let locker = connect_with(&cluster, Locker::builder()).await;
     let guard = locker.acquire("x").await.unwrap();
@@ -83,7 +86,7 @@ async fn trusted_restart_skips_the_quarantine_unless_a_lock_may_have_been_evicte
     for (policy, is_mirrored, is_trusted) in
         [("noeviction", false, true), ("volatile-lru", true, true), ("volatile-lru", false, false)]
     {
-        let cluster = SimCluster::new(1);
+        let cluster = new_cluster(1);
         cluster.set_persistence(0, Persistence::Always);
         cluster.set_eviction_policy(0, policy);
         if !is_mirrored {
@@ -105,7 +108,7 @@ async fn trusted_restart_skips_the_quarantine_unless_a_lock_may_have_been_evicte
 
 #[tokio::test(start_paused = true)]
 async fn trusted_restart_that_reverts_the_policy_starts_a_quarantine() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     cluster.set_persistence(0, Persistence::Always);
     let locker =
         Locker::builder().sim(&cluster).ttl(SECS(60)).trust_durability().connect().await.unwrap();

@@ -13,9 +13,12 @@ use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 use tokio::{sync::oneshot, time::sleep};
 
 use super::node_list::{MARKER, NODES};
-use crate::support::{
-    seeds::{for_each_seed, number, short_or_long},
-    timing::{MS, SECS},
+use crate::{
+    fixture::seeded_cluster,
+    support::{
+        seeds::{for_each_seed, number, short_or_long},
+        timing::{MS, SECS},
+    },
 };
 
 const TICK: Duration = Duration::from_millis(250);
@@ -195,7 +198,7 @@ impl Rollout {
 /// Returns whether replicas of lists that share a server held the lock at once. Panics if the new one could have known.
 async fn roll_out(seed: u64) -> bool {
     let mut random = StdRng::seed_from_u64(seed);
-    let cluster = SimCluster::with_seed(NODES.len(), seed);
+    let cluster = seeded_cluster(NODES.len(), seed);
     for node in (0..NODES.len()).filter(|_| random.random_bool(0.5)) {
         cluster.set_persistence(node, Persistence::Always);
     }

@@ -9,7 +9,7 @@ use quorumlock::{
 use tokio::time::sleep;
 
 use crate::{
-    fixture::{QUARANTINE, connect_with, patient, process_with},
+    fixture::{QUARANTINE, connect_with, new_cluster, patient, process_with},
     support::timing::{MS, SECS},
 };
 
@@ -18,7 +18,7 @@ const SLACK: Duration = Duration::from_secs(2);
 
 /// Returns a new fleet in which only the first `running` nodes are up.
 fn partly_started(nodes: usize, running: usize) -> SimCluster {
-    let cluster = SimCluster::new(nodes);
+    let cluster = new_cluster(nodes);
     (running..nodes).for_each(|node| cluster.crash(node));
     cluster
 }
@@ -52,7 +52,7 @@ async fn nodes_that_start_one_by_one_vote_one_quarantine_after_the_quorum() {
 
 /// Returns a fleet whose nodes 1 and 2 have crashed, with a holder and its lock.
 async fn held_lock() -> (SimCluster, SimClient, LockGuard) {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (process, holder) = process_with(&cluster, Locker::builder().without_renewal()).await;
     let guard = holder.acquire("r").await.unwrap();
     (1..3).for_each(|node| cluster.crash(node));

@@ -7,14 +7,14 @@ use quorumlock::{
 use tokio::time::sleep;
 
 use crate::{
-    fixture::{connect_with, timed},
+    fixture::{connect_with, new_cluster, seeded_cluster, timed},
     logs::Logs,
     support::timing::MS,
 };
 
 /// Servers that have restarted with their data while no client was connected.
 async fn restarted(nodes: usize) -> SimCluster {
-    let cluster = SimCluster::new(nodes);
+    let cluster = new_cluster(nodes);
     connect_with(&cluster, Locker::builder()).await.shutdown().await;
     for node in 0..nodes {
         cluster.set_persistence(node, Persistence::Always);
@@ -42,7 +42,7 @@ async fn first_job_after_a_restart_waits_out_the_quarantine() {
 
 #[tokio::test(start_paused = true)]
 async fn job_waits_out_a_quarantine_that_its_own_request_reveals() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     // The wait is shorter than the quarantine, so ordinary retries would give up first.
     let locker = Locker::builder().sim(&cluster).wait(MS(1_000)).connect().await.unwrap();
     cluster.flush_all(0);
@@ -98,7 +98,7 @@ async fn wait_fails_with_a_dead_majority_and_after_shutdown() {
 #[tokio::test(start_paused = true)]
 async fn fresh_servers_that_start_during_connect_are_ready_when_it_returns() {
     for (nodes, seed) in [1, 3].into_iter().cycle().zip(0..20) {
-        let cluster = SimCluster::with_seed(nodes, seed);
+        let cluster = seeded_cluster(nodes, seed);
         (0..nodes).for_each(|node| cluster.crash(node));
         let (locker, ()) = tokio::join!(connect_with(&cluster, Locker::builder()), async {
             sleep(MS(1_000)).await;
@@ -111,7 +111,7 @@ async fn fresh_servers_that_start_during_connect_are_ready_when_it_returns() {
 
 #[tokio::test(start_paused = true)]
 async fn job_waits_for_a_fresh_fleet_that_cannot_bootstrap() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     cluster.crash(0);
     let locker = Locker::builder().sim(&cluster).connect_timeout(MS(50)).connect().await.unwrap();
     let error = locker.try_acquire("r").await.unwrap_err().to_string();
@@ -122,7 +122,7 @@ async fn job_waits_for_a_fresh_fleet_that_cannot_bootstrap() {
 #[tokio::test(start_paused = true)]
 async fn shared_max_ttl_protects_a_long_lock_that_no_reachable_node_remembers() {
     for is_shared in [false, true] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let holder = connect_with(&cluster, Locker::builder()).await;
         cluster.set_persistence(2, Persistence::Always);
         cluster.crash(2);
@@ -150,7 +150,7 @@ async fn long_ttl_without_max_ttl_is_reported_once() {
     ] {
         let warnings = Logs::default();
         let _default = warnings.capture_warnings();
-        let locker = builder.sim(&SimCluster::new(1)).connect().await.unwrap();
+        let locker = builder.sim(&new_cluster(1)).connect().await.unwrap();
         drop(locker.acquire_all(["a", "b"]).await.unwrap());
         assert_eq!(
             warnings.messages().iter().filter(|text| text.contains("max_ttl")).count(),
@@ -161,7 +161,7 @@ async fn long_ttl_without_max_ttl_is_reported_once() {
 
 #[tokio::test(start_paused = true)]
 async fn advice_during_a_quarantine_is_to_wait() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let builder = || Locker::builder().sim(&cluster);
     builder().connect().await.unwrap().shutdown().await;
     cluster.flush_all(0);
@@ -178,7 +178,7 @@ async fn advice_during_a_quarantine_is_to_wait() {
 #[tokio::test(start_paused = true)]
 async fn client_that_joins_at_the_end_of_a_bootstrap_causes_no_quarantine() {
     for delay in (1_000..1_030).step_by(2) {
-        let cluster = SimCluster::with_seed(3, 1);
+        let cluster = seeded_cluster(3, 1);
         let start = |latencies: [u64; 3]| {
             let client = cluster.client();
             for (node, ms) in latencies.into_iter().enumerate() {
@@ -197,7 +197,7 @@ async fn client_that_joins_at_the_end_of_a_bootstrap_causes_no_quarantine() {
 /// A driver that spins stops the virtual time, and with it this test.
 #[tokio::test(start_paused = true)]
 async fn clients_of_a_new_fleet_recover_after_all_nodes_restart_empty() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let mut clients = Vec::new();
     for _ in 0..3 {
         clients.push(Locker::builder().sim(&cluster).new_fleet().connect().await.unwrap());

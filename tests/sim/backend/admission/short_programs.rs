@@ -6,7 +6,10 @@ use quorumlock::{
 };
 use tokio::time::sleep;
 
-use crate::support::timing::{HOUR, MS, SECS};
+use crate::{
+    fixture::new_cluster,
+    support::timing::{HOUR, MS, SECS},
+};
 
 /// Returns whether a program gets the lock. It exits without a shutdown.
 async fn run_program(cluster: &SimCluster) -> bool {
@@ -32,7 +35,7 @@ fn restart(cluster: &SimCluster, node: usize) {
 
 /// Returns servers that were used, and have all restarted with their data.
 async fn restarted(nodes: usize) -> SimCluster {
-    let cluster = SimCluster::new(nodes);
+    let cluster = new_cluster(nodes);
     (0..nodes).for_each(|node| cluster.set_persistence(node, Persistence::Always));
     assert!(run_program(&cluster).await);
     (0..nodes).for_each(|node| restart(&cluster, node));
@@ -73,7 +76,7 @@ async fn short_program_ends_a_quarantine_beside_a_silent_node() {
 #[tokio::test(start_paused = true)]
 async fn short_programs_survive_a_rolling_restart() {
     for persistence in [Persistence::None, Persistence::Always] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         cluster.set_remote();
         (0..3).for_each(|node| cluster.set_persistence(node, persistence));
         assert!(run_program(&cluster).await);
@@ -89,7 +92,7 @@ async fn short_programs_survive_a_rolling_restart() {
 #[tokio::test(start_paused = true)]
 async fn paused_client_does_not_backdate_a_quarantine() {
     for paused_after in 0..12 {
-        let cluster = SimCluster::new(1);
+        let cluster = new_cluster(1);
         let holder = cluster.client();
         let locker = Locker::builder().sim_client(&holder).connect().await.unwrap();
         cluster.flush_all(0);
@@ -114,7 +117,7 @@ async fn paused_client_does_not_backdate_a_quarantine() {
 
 #[tokio::test(start_paused = true)]
 async fn connect_awaits_a_slower_node_if_the_quorum_needs_it() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     cluster.set_persistence(0, Persistence::Always);
     assert!(run_program(&cluster).await);
     restart(&cluster, 0);

@@ -7,10 +7,10 @@ use quorumlock::{
 };
 use tokio::time::{Instant, sleep};
 
-use crate::{logs::Logs, support::timing::MS};
+use crate::{fixture::seeded_cluster, logs::Logs, support::timing::MS};
 
 fn remote(nodes: usize, seed: u64) -> SimCluster {
-    let cluster = SimCluster::with_seed(nodes, seed);
+    let cluster = seeded_cluster(nodes, seed);
     cluster.set_remote();
     cluster
 }

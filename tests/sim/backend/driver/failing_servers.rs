@@ -10,7 +10,7 @@ use quorumlock::{
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    fixture::{connect_in, connect_with, new_fleet},
+    fixture::{connect_in, connect_with, new_fleet, seeded_cluster},
     support::timing::{MS, SECS},
 };
 
@@ -20,8 +20,7 @@ const NOPERM: &str = "NOPERM this user has no permissions to run this command";
 const BUSY: &str = "BUSY Redis is busy running a script";
 
 fn cluster(nodes: usize, seed: u64) -> SimCluster {
-    let cluster = SimCluster::with_seed(nodes, seed);
-    cluster.send_together(128);
+    let cluster = seeded_cluster(nodes, seed);
     cluster
 }
 

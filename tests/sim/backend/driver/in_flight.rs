@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use futures::{StreamExt, future::join_all, stream};
-use quorumlock::{AcquireError, LockGuard, Locker, node::NodeFailure, sim::SimCluster};
+use quorumlock::{AcquireError, LockGuard, Locker, node::NodeFailure};
 use tokio::time::{sleep, timeout};
 
 use crate::{
     fixture::{
-        KEY, ONE_WAY, connect, failed, impatient, new_fleet, no_quorum, pass, process_with,
-        set_round_trip, timed,
+        KEY, ONE_WAY, connect, failed, impatient, new_cluster, new_fleet, no_quorum, pass,
+        process_with, set_round_trip, timed,
     },
     support::timing::MS,
 };
 
 #[tokio::test(start_paused = true)]
 async fn requests_beyond_the_in_flight_limit_fail_immediately() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker =
         impatient().sim_client(&cluster.client()).max_in_flight(4).connect().await.unwrap();
     (0..3).for_each(|node| cluster.freeze(node));
@@ -34,7 +34,7 @@ async fn requests_beyond_the_in_flight_limit_fail_immediately() {
 
 #[tokio::test(start_paused = true)]
 async fn waiters_beyond_the_capacity_leave_room_for_other_callers() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let holder = connect(&cluster).await;
     let (process, locker) = process_with(&cluster, new_fleet().max_in_flight(8)).await;
     set_round_trip(&cluster, &process, 40);
@@ -53,7 +53,7 @@ async fn waiters_beyond_the_capacity_leave_room_for_other_callers() {
 #[tokio::test(start_paused = true)]
 async fn callers_of_one_lock_leave_room_for_another_lock() {
     for wait_ms in [0, 30_000] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let builder = new_fleet().max_in_flight(16).wait(MS(wait_ms));
         let (_, locker) = process_with(&cluster, builder).await;
         let load = join_all((0..50).map(async |_| locker.acquire("r").await.map(drop)));
@@ -65,7 +65,7 @@ async fn callers_of_one_lock_leave_room_for_another_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn renewal_is_sent_while_acquires_fill_the_capacity() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (process, locker) = process_with(&cluster, impatient().max_in_flight(2)).await;
     let guard = locker.acquire("r").await.unwrap();
     set_round_trip(&cluster, &process, 150);
@@ -76,7 +76,7 @@ async fn renewal_is_sent_while_acquires_fill_the_capacity() {
 
 #[tokio::test(start_paused = true)]
 async fn release_is_sent_while_acquires_fill_the_capacity() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (process, locker) = process_with(&cluster, impatient().max_in_flight(2)).await;
     let guard = locker.acquire("r").await.unwrap();
     set_round_trip(&cluster, &process, 150);
@@ -87,7 +87,7 @@ async fn release_is_sent_while_acquires_fill_the_capacity() {
 #[tokio::test(start_paused = true)]
 async fn failing_and_expiring_waiters_do_not_flood_a_node() {
     for crashed in [0, 2] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let builder = new_fleet().max_in_flight(16).wait(MS(100));
         let (process, locker) = process_with(&cluster, builder).await;
         (0..crashed).for_each(|node| cluster.crash(node));
@@ -109,7 +109,7 @@ async fn failing_and_expiring_waiters_do_not_flood_a_node() {
 
 #[tokio::test(start_paused = true)]
 async fn futures_that_are_not_polled_do_not_block_other_acquisitions() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (_, locker) = process_with(&cluster, new_fleet().max_in_flight(16)).await;
     let acquire = async |n: usize| locker.acquire(&format!("r{n}")).await.unwrap();
     let mut guards = stream::iter(0..50).map(acquire).buffer_unordered(20);
@@ -120,7 +120,7 @@ async fn futures_that_are_not_polled_do_not_block_other_acquisitions() {
 
 #[tokio::test(start_paused = true)]
 async fn waiters_that_poll_together_leave_room_for_other_callers() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (process, locker) = process_with(&cluster, new_fleet().max_in_flight(16)).await;
     set_round_trip(&cluster, &process, 20);
     // All waiters poll when these keys expire.

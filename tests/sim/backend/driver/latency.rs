@@ -7,7 +7,7 @@ use quorumlock::{
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    fixture::{connect_in, new_fleet},
+    fixture::{connect_in, new_cluster, new_fleet},
     support::timing::MS,
 };
 
@@ -22,7 +22,7 @@ async fn distant_client(cluster: &SimCluster, one_way: u64) -> Locker {
 // The probe sent after the timeout is still unanswered when the next acquire starts.
 #[tokio::test(start_paused = true)]
 async fn short_timeout_does_not_disable_a_distant_node() {
-    let cluster = SimCluster::new(5);
+    let cluster = new_cluster(5);
     let locker = distant_client(&cluster, 75).await;
     for round in 0..50 {
         let (a, b) = (format!("a{round}"), format!("b{round}"));
@@ -36,7 +36,7 @@ async fn short_timeout_does_not_disable_a_distant_node() {
 
 #[tokio::test(start_paused = true)]
 async fn distant_waiter_receives_every_hand_off() {
-    let cluster = SimCluster::new(5);
+    let cluster = new_cluster(5);
     let (near, far) = (distant_client(&cluster, 1).await, distant_client(&cluster, 50).await);
     let names: Vec<String> = (0..300).map(|number| format!("r{number}")).collect();
     let mut held = Vec::new();

@@ -4,22 +4,19 @@
 
 use std::time::Duration;
 
-use quorumlock::{
-    NodeState, ReleaseError,
-    sim::{Persistence, SimCluster},
-};
+use quorumlock::{NodeState, ReleaseError, sim::Persistence};
 
 use crate::{
     fixture::{
-        NODE_TIMEOUT, ONE_WAY, ROUND_TRIP, connect_with, holders, impatient, is_silent, pass,
-        timed, timed_out, until, until_clean,
+        NODE_TIMEOUT, ONE_WAY, ROUND_TRIP, connect_with, holders, impatient, is_silent,
+        new_cluster, pass, timed, timed_out, until, until_clean,
     },
     support::{futures::give_up_after, timing::MS},
 };
 
 #[tokio::test(start_paused = true)]
 async fn lost_release_is_resent_after_reconnect() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     cluster.set_persistence(0, Persistence::Always);
     let locker = connect_with(&cluster, impatient()).await;
     let guard = locker.acquire("r").await.unwrap();
@@ -37,7 +34,7 @@ async fn lost_release_is_resent_after_reconnect() {
 
 #[tokio::test(start_paused = true)]
 async fn release_on_a_frozen_majority_times_out_and_completes_later() {
-    let cluster = SimCluster::new(5);
+    let cluster = new_cluster(5);
     let locker = connect_with(&cluster, impatient()).await;
     let (guard, other) = (locker.acquire("r").await.unwrap(), locker.acquire("s").await.unwrap());
     (0..3).for_each(|node| cluster.freeze(node));
@@ -61,7 +58,7 @@ async fn release_on_a_frozen_majority_times_out_and_completes_later() {
 // Otherwise pending releases would accumulate for as long as a node is down.
 #[tokio::test(start_paused = true)]
 async fn uncontacted_node_has_no_pending_releases() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = connect_with(&cluster, impatient()).await;
     cluster.crash(2);
     let is_down = || matches!(locker.nodes()[2].state, NodeState::Unreachable { .. });

@@ -8,7 +8,7 @@ use quorumlock::{
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    fixture::{connect_with, patient, process_with},
+    fixture::{connect_with, new_cluster, patient, process_with, seeded_cluster},
     support::timing::{MS, SECS},
 };
 
@@ -45,7 +45,7 @@ async fn holder_keeps_its_lock_and_waiters_keep_waiting() {
         let cluster = if nodes == 2 {
             SimCluster::deployment(2, phase)
         } else {
-            SimCluster::with_seed(nodes, phase)
+            seeded_cluster(nodes, phase)
         };
         cluster.send_together(if phase % 2 == 0 { 1 } else { 128 });
         let ((_, holder), (_, waiter)) =
@@ -81,7 +81,7 @@ async fn holder_keeps_its_lock_and_waiters_keep_waiting() {
 #[tokio::test(start_paused = true)]
 async fn short_body_succeeds_although_the_server_lost_its_key() {
     for lose in [restart, SimCluster::flush_all] {
-        let cluster = SimCluster::new(1);
+        let cluster = new_cluster(1);
         let (_, locker) = process_with(&cluster, patient()).await;
         let guard = locker.acquire("y").await.unwrap();
         let body = async |_: &_| {
@@ -97,7 +97,7 @@ async fn short_body_succeeds_although_the_server_lost_its_key() {
 
 #[tokio::test(start_paused = true)]
 async fn force_release_during_a_quarantine_is_not_undone() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let ((process, locker), (_, operator)) =
         (process_with(&cluster, patient()).await, process_with(&cluster, patient()).await);
     let guard = locker.acquire_fenced("x").await.unwrap();
@@ -113,7 +113,7 @@ async fn force_release_during_a_quarantine_is_not_undone() {
 #[tokio::test(start_paused = true)]
 async fn holder_does_not_reclaim_after_another_client_bootstrapped_the_server() {
     for pause in [SECS(0), SECS(4)] {
-        let cluster = SimCluster::new(1);
+        let cluster = new_cluster(1);
         let (process, locker) = process_with(&cluster, patient()).await;
         let guard = locker.acquire("x").await.unwrap();
         process.pause();
@@ -136,7 +136,7 @@ async fn holder_does_not_reclaim_after_another_client_bootstrapped_the_server() 
 async fn release_during_a_quarantine_hands_nothing_off_and_leaves_no_key() {
     // Some of these releases follow the extension that finds no key, and precede its reply.
     for release_at in (3_200..3_500).step_by(20) {
-        let cluster = SimCluster::new(1);
+        let cluster = new_cluster(1);
         let ((process, holder), (_, waiter)) =
             (process_with(&cluster, patient()).await, process_with(&cluster, patient()).await);
         let guard = holder.acquire("x").await.unwrap();
@@ -156,7 +156,7 @@ async fn release_during_a_quarantine_hands_nothing_off_and_leaves_no_key() {
 /// Another owner may count this node, and could reclaim it too.
 #[tokio::test(start_paused = true)]
 async fn holder_without_a_vote_does_not_reclaim() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (_, locker) = process_with(&cluster, patient()).await;
     cluster.set_key(2, KEY, Some("another"), Some(SECS(60)));
     let guard = locker.acquire("x").await.unwrap();
@@ -170,7 +170,7 @@ async fn holder_without_a_vote_does_not_reclaim() {
 #[tokio::test(start_paused = true)]
 async fn late_reclaim_sets_no_key() {
     for cut in (0..200).step_by(20) {
-        let cluster = SimCluster::new(1);
+        let cluster = new_cluster(1);
         cluster.allow_client_kill(0, false);
         let ((process, holder), (_, other)) =
             (process_with(&cluster, patient()).await, process_with(&cluster, patient()).await);
@@ -198,7 +198,7 @@ async fn late_reclaim_sets_no_key() {
 #[tokio::test(start_paused = true)]
 async fn waiters_that_die_with_a_vote_do_not_keep_it_from_the_holder() {
     for batch in [1, 128] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         cluster.send_together(batch);
         let (_, locker) = process_with(&cluster, patient()).await;
         cluster.set_key(2, KEY, Some("a dead waiter"), Some(SECS(5)));
@@ -216,7 +216,7 @@ async fn waiters_that_die_with_a_vote_do_not_keep_it_from_the_holder() {
 
 #[tokio::test(start_paused = true)]
 async fn node_that_is_down_is_owed_no_release() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (_, locker) = process_with(&cluster, patient()).await;
     cluster.crash(2);
     sleep(SECS(1)).await;
@@ -232,7 +232,7 @@ async fn node_that_is_down_is_owed_no_release() {
 
 #[tokio::test(start_paused = true)]
 async fn short_ttl_is_renewed() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (_, locker) = process_with(&cluster, patient()).await;
     for ttl in [30, 100, 110] {
         let guard =
@@ -244,7 +244,7 @@ async fn short_ttl_is_renewed() {
 
 #[tokio::test(start_paused = true)]
 async fn release_hands_nothing_to_a_waiter_from_before_the_quarantine() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let ((_, holder), (_, waiter)) =
         (process_with(&cluster, patient()).await, process_with(&cluster, patient()).await);
     let guard = holder.acquire("x").await.unwrap();
@@ -273,7 +273,7 @@ async fn holder_reclaims_its_lock_after_a_rejected_inspection() {
     // The next inspection precedes, overlaps or follows the first renewal.
     for start_ms in (3_080..3_140).step_by(3) {
         for has_other_client in [false, true] {
-            let cluster = SimCluster::with_seed(1, start_ms);
+            let cluster = seeded_cluster(1, start_ms);
             let ((process, locker), (_, other)) =
                 (process_with(&cluster, patient()).await, process_with(&cluster, patient()).await);
             let guard = locker.acquire("x").await.unwrap();
@@ -294,7 +294,7 @@ async fn holder_reclaims_its_lock_after_a_rejected_inspection() {
 
 #[tokio::test(start_paused = true)]
 async fn renewal_detects_a_deleted_key_despite_a_rejected_inspection() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (_, locker) = process_with(&cluster, patient()).await;
     let guard = locker.acquire("x").await.unwrap();
     cluster.delete_key(0, KEY);
@@ -305,7 +305,7 @@ async fn renewal_detects_a_deleted_key_despite_a_rejected_inspection() {
 
 #[tokio::test(start_paused = true)]
 async fn renewal_detects_a_deleted_key_while_marker_writes_are_rejected() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (_, locker) = process_with(&cluster, patient()).await;
     let guard = locker.acquire("x").await.unwrap();
     cluster.delete_key(0, KEY);

@@ -3,11 +3,11 @@
 use futures::future::{join, join_all};
 use quorumlock::{
     NodeState,
-    sim::{LinkFaults, SimClient, SimCluster},
+    sim::{LinkFaults, SimClient},
 };
 
 use crate::{
-    fixture::{holders, pass, process, until_clean},
+    fixture::{holders, new_cluster, pass, process, until_clean},
     support::timing::MS,
 };
 
@@ -22,7 +22,7 @@ async fn lose_requests(client: &SimClient, ms: u64) {
 
 #[tokio::test(start_paused = true)]
 async fn reply_to_the_next_request_does_not_count_for_a_lost_one() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (client, locker) = process(&cluster).await;
     cluster.set_key(0, "quorumlock:lock:held", Some("another"), None);
     let next = async {
@@ -37,7 +37,7 @@ async fn reply_to_the_next_request_does_not_count_for_a_lost_one() {
 // The reply to the first probe arrives in place of the reply to a request that has timed out.
 #[tokio::test(start_paused = true)]
 async fn mismatched_reply_to_an_expired_request_causes_a_reconnect() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (client, locker) = process(&cluster).await;
     let attempts = join_all(["a", "b", "c", "d"].map(|name| locker.try_acquire(name)));
     let _guards = join(lose_requests(&client, 1), attempts).await;
@@ -48,7 +48,7 @@ async fn mismatched_reply_to_an_expired_request_causes_a_reconnect() {
 // An idle client sends only inspections.
 #[tokio::test(start_paused = true)]
 async fn reply_to_an_inspection_resets_the_backoff() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (client, locker) = process(&cluster).await;
     for reset in 0..5 {
         client.reset_link(0);
@@ -61,7 +61,7 @@ async fn reply_to_an_inspection_resets_the_backoff() {
 async fn lost_reload_of_the_scripts_delays_a_release_by_at_most_the_reply_timeout() {
     // The longer loss includes the probe that follows the inspection.
     for lost_ms in [5, 1_000] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let (client, locker) = process(&cluster).await;
         let guard = locker.acquire("r").await.unwrap();
         cluster.flush_scripts(0);

@@ -9,7 +9,7 @@ use quorumlock::{LockGuard, Locker, RunError, sim::SimCluster};
 use tokio::time::sleep;
 
 use crate::{
-    fixture::{connect_in, connect_with, new_fleet, process, set_round_trip},
+    fixture::{connect_in, connect_with, new_cluster, new_fleet, process, set_round_trip},
     support::{
         own_releases::assert_backlog_refuses_no_call,
         timing::{MINUTE, MS, SECS},
@@ -20,8 +20,7 @@ use crate::{
 const KBIT: u32 = 125;
 
 fn batching(nodes: usize) -> SimCluster {
-    let cluster = SimCluster::new(nodes);
-    cluster.send_together(128);
+    let cluster = new_cluster(nodes);
     cluster
 }
 
@@ -137,7 +136,7 @@ async fn releases_keep_pace_with_acquisitions_on_a_very_distant_node() {
 
 #[tokio::test(start_paused = true)]
 async fn lock_is_granted_at_256_kbit_per_second() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let process = cluster.client();
     process.limit_upload(256 * KBIT);
     let locker = connect_in(&process, new_fleet()).await;

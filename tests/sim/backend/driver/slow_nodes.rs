@@ -1,16 +1,15 @@
 //! Nodes that reply slowly remain usable.
 
-use quorumlock::sim::SimCluster;
 use tokio::time::sleep;
 
 use crate::{
-    fixture::{connect, impatient, process, process_with, set_round_trip},
+    fixture::{connect, impatient, new_cluster, process, process_with, set_round_trip},
     support::timing::MS,
 };
 
 #[tokio::test(start_paused = true)]
 async fn slow_nodes_grant_a_waiting_acquire_and_other_errors_name_the_option() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (process, locker) = process(&cluster).await;
     set_round_trip(&cluster, &process, 250);
     for _ in 0..20 {
@@ -23,7 +22,7 @@ async fn slow_nodes_grant_a_waiting_acquire_and_other_errors_name_the_option() {
 
 #[tokio::test(start_paused = true)]
 async fn probes_do_not_keep_a_slow_node_unresponsive() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (process, locker) = process_with(&cluster, impatient()).await;
     set_round_trip(&cluster, &process, 600);
     assert!(!locker.acquire("r").await.unwrap().is_lost());
@@ -31,7 +30,7 @@ async fn probes_do_not_keep_a_slow_node_unresponsive() {
 
 #[tokio::test(start_paused = true)]
 async fn calls_wait_for_the_only_node_while_it_is_blocked() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let locker = connect(&cluster).await;
     let (released, mut extended) =
         (locker.acquire("a").await.unwrap(), locker.acquire("b").await.unwrap());

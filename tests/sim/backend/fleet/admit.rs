@@ -9,7 +9,10 @@ use quorumlock::{
 };
 use tokio::time::{Instant, sleep};
 
-use crate::{fixture::connect_with, support::timing::SECS};
+use crate::{
+    fixture::{connect_with, new_cluster},
+    support::timing::SECS,
+};
 
 const LONG: Duration = Duration::from_secs(59);
 const MARKER: &str = "quorumlock:marker";
@@ -53,7 +56,7 @@ async fn admit_ends_a_long_quarantine_and_clients_discard_the_ttl() {
     for (nodes, persistence) in
         [(1, Persistence::None), (1, Persistence::Always), (3, Persistence::None)]
     {
-        let cluster = SimCluster::new(nodes);
+        let cluster = new_cluster(nodes);
         (0..nodes).for_each(|node| cluster.set_persistence(node, persistence));
         let locker = former_holder(&cluster).await;
         let observer = connect_with(&cluster, Locker::builder()).await;
@@ -82,7 +85,7 @@ async fn admit_ends_a_long_quarantine_and_clients_discard_the_ttl() {
 
 #[tokio::test(start_paused = true)]
 async fn admit_ends_an_outage_while_a_node_is_down() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = former_holder(&cluster).await;
     cluster.crash(2);
     restart(&cluster, [0]).await;
@@ -97,7 +100,7 @@ async fn admit_ends_an_outage_while_a_node_is_down() {
 
 #[tokio::test(start_paused = true)]
 async fn admit_ends_the_quarantine_of_a_first_eviction_for_good() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let locker = former_holder(&cluster).await;
     cluster.set_eviction_policy(0, "volatile-lru");
     sleep(SECS(6)).await;
@@ -113,7 +116,7 @@ async fn admit_ends_the_quarantine_of_a_first_eviction_for_good() {
 
 #[tokio::test(start_paused = true)]
 async fn admit_keeps_ordinary_locks() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = former_holder(&cluster).await;
     let guard = locker.acquire("r").await.unwrap();
     restart(&cluster, [0]).await;
@@ -125,7 +128,7 @@ async fn admit_keeps_ordinary_locks() {
 
 #[tokio::test(start_paused = true)]
 async fn admit_refuses_a_stored_lock_with_a_long_ttl() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     assert_eq!(admit(&cluster).await, Err(AdmitError::NoFleet));
     let process = cluster.client();
     let locker = Locker::builder().sim_client(&process).connect().await.unwrap();
@@ -144,7 +147,7 @@ async fn admit_refuses_a_stored_lock_with_a_long_ttl() {
 #[tokio::test(start_paused = true)]
 async fn connected_holder_of_a_lost_long_lock_stops_admit() {
     for is_extended in [false, true] {
-        let cluster = SimCluster::new(1);
+        let cluster = new_cluster(1);
         let locker = Locker::builder().sim(&cluster).without_renewal().connect().await.unwrap();
         let options = if is_extended { LockOptions::new() } else { long() };
         let mut guard = locker.with_options(options).acquire("long").await.unwrap();
@@ -162,7 +165,7 @@ async fn connected_holder_of_a_lost_long_lock_stops_admit() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_guard_stops_admit_only_until_its_validity_ends() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let locker = connect_with(&cluster, Locker::builder()).await;
     let guard = locker.with_options(long()).acquire("long").await.unwrap();
     let valid_until = Instant::now() + guard.remaining();
@@ -176,7 +179,7 @@ async fn lost_guard_stops_admit_only_until_its_validity_ends() {
 
 #[tokio::test(start_paused = true)]
 async fn long_ttl_is_recorded_again_before_it_is_used() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let locker = former_holder(&cluster).await;
     admit(&cluster).await.unwrap();
     let guard = locker.with_options(long()).acquire("long").await.unwrap();
@@ -189,7 +192,7 @@ async fn long_ttl_is_recorded_again_before_it_is_used() {
 
 #[tokio::test(start_paused = true)]
 async fn holder_that_missed_admit_writes_its_ttl_back() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let process = cluster.client();
     let locker = Locker::builder().sim_client(&process).without_renewal().connect().await.unwrap();
     let _guard = locker.with_options(long()).acquire("long").await.unwrap();
@@ -203,7 +206,7 @@ async fn holder_that_missed_admit_writes_its_ttl_back() {
 
 #[tokio::test(start_paused = true)]
 async fn data_loss_during_the_wait_stops_admit() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     cluster.set_persistence(0, Persistence::Always);
     former_holder(&cluster).await.shutdown().await;
     let lose_data = async {
@@ -218,7 +221,7 @@ async fn data_loss_during_the_wait_stops_admit() {
 
 #[tokio::test(start_paused = true)]
 async fn errors_state_the_cost_of_a_long_ttl_and_the_remedy() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let error =
         Locker::builder().sim(&cluster).ttl(SECS(840)).connect().await.unwrap_err().to_string();
     assert!(error.contains("grants no locks for 840s"), "{error}");
@@ -235,7 +238,7 @@ async fn errors_state_the_cost_of_a_long_ttl_and_the_remedy() {
 
 #[tokio::test(start_paused = true)]
 async fn admit_fails_if_a_second_command_erases_an_objection() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let process = cluster.client();
     let locker = Locker::builder().sim_client(&process).without_renewal().connect().await.unwrap();
     let guard = locker.with_options(long()).acquire("long").await.unwrap();
@@ -259,7 +262,7 @@ async fn admit_fails_if_a_second_command_erases_an_objection() {
 
 #[tokio::test(start_paused = true)]
 async fn admit_changes_no_node_if_one_announcement_was_replaced() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     former_holder(&cluster).await.shutdown().await;
     restart(&cluster, 0..3).await;
     drop(Locker::builder().sim(&cluster).max_ttl(LONG).existing_fleet().connect().await.unwrap());
@@ -279,7 +282,7 @@ async fn admit_changes_no_node_if_one_announcement_was_replaced() {
 #[tokio::test(start_paused = true)]
 async fn ttl_above_the_recorded_one_lengthens_no_quarantine() {
     for (nodes, is_noticed) in [(1, true), (1, false), (3, true), (3, false)] {
-        let cluster = SimCluster::new(nodes);
+        let cluster = new_cluster(nodes);
         (0..nodes).for_each(|node| cluster.set_persistence(node, Persistence::Always));
         let former = former_holder(&cluster).await;
         if !is_noticed {
@@ -306,7 +309,7 @@ async fn ttl_above_the_recorded_one_lengthens_no_quarantine() {
 
 #[tokio::test(start_paused = true)]
 async fn admit_admits_no_node_before_its_wait() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let locker = connect_with(&cluster, Locker::builder()).await;
     restart(&cluster, [0]).await;
     locker.shutdown().await;

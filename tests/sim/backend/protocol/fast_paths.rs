@@ -5,15 +5,14 @@ use quorumlock::{FencedGuard, Locker, sim::SimCluster};
 use tokio::time::sleep;
 
 use crate::{
-    fixture::connect,
+    fixture::{connect, new_cluster},
     support::timing::{MS, SECS},
 };
 
 const NAMES: usize = 20;
 
 async fn batching(nodes: usize, policy: &str) -> (SimCluster, Locker) {
-    let cluster = SimCluster::new(nodes);
-    cluster.send_together(128);
+    let cluster = new_cluster(nodes);
     (0..nodes).for_each(|node| cluster.set_eviction_policy(node, policy));
     let locker = connect(&cluster).await;
     (cluster, locker)

@@ -10,7 +10,7 @@ use quorumlock::{
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    fixture::{connect_with, patient, process_with},
+    fixture::{connect_with, new_cluster, patient, process_with, seeded_cluster},
     support::timing::{HOUR, MS, SECS},
 };
 
@@ -19,7 +19,7 @@ const MARKER: &str = "quorumlock:marker";
 const MIRROR: &str = "quorumlock:mirror";
 
 fn evicting(nodes: usize, seed: u64, policy: &str) -> SimCluster {
-    let cluster = SimCluster::with_seed(nodes, seed);
+    let cluster = seeded_cluster(nodes, seed);
     (0..nodes).for_each(|node| cluster.set_eviction_policy(node, policy));
     cluster
 }
@@ -62,7 +62,7 @@ async fn free_locks_are_granted_while_cache_entries_are_evicted() {
 
 #[tokio::test(start_paused = true)]
 async fn server_that_cannot_evict_has_no_mirror() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (_, locker) = process_with(&cluster, patient()).await;
     locker.once("job", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
     let keys = cluster.keys(0);
@@ -251,7 +251,7 @@ async fn reclaimed_lock_survives_eviction() {
 
 #[tokio::test(start_paused = true)]
 async fn first_eviction_after_a_policy_change_costs_one_quarantine() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (_, locker) = process_with(&cluster, patient()).await;
     let guard = locker.acquire("x").await.unwrap();
     let id = || cluster.keys(0)[MARKER][..32].to_owned();
@@ -352,7 +352,7 @@ async fn abandoned_mirror_does_not_restore_a_detached_lock() {
 #[tokio::test(start_paused = true)]
 async fn slow_inspection_keeps_the_locks_of_a_mirror_that_is_in_use_again() {
     for delay in (0..3_000).step_by(100) {
-        let cluster = SimCluster::new(1);
+        let cluster = new_cluster(1);
         connect_with(&cluster, patient()).await.shutdown().await;
         cluster.set_eviction_policy(0, "volatile-lru");
         let distant = cluster.client();

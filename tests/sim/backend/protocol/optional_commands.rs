@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::fixture::new_cluster;
 use futures::future::join_all;
 use quorumlock::{
     Locker,
@@ -13,7 +14,7 @@ const OPTIONAL: [&str; 5] = ["TIME", "ZADD", "ZPOPMIN", "ZREMRANGEBYLEX", "PUBLI
 
 /// Each client is closest to a different node, so simultaneous requests split the votes.
 async fn clients(nodes: usize, denied: &str, is_redis_6: bool) -> (SimCluster, Vec<Locker>) {
-    let cluster = SimCluster::new(nodes);
+    let cluster = new_cluster(nodes);
     (0..nodes).for_each(|node| cluster.deny_command(node, denied));
     (0..nodes).filter(|_| is_redis_6).for_each(|node| cluster.deny_command(node, "ACL"));
     let mut lockers = Vec::new();

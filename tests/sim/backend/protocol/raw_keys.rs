@@ -9,7 +9,11 @@ use quorumlock::{
 };
 use tokio::time::{sleep, timeout};
 
-use crate::{fixture::timed, logs::Logs, support::timing::MS};
+use crate::{
+    fixture::{new_cluster, timed},
+    logs::Logs,
+    support::timing::MS,
+};
 
 fn builder(cluster: &SimCluster) -> LockerBuilder {
     Locker::builder().new_fleet().wait(MS(600_000)).sim(cluster)
@@ -28,7 +32,7 @@ async fn raw_with_latency(cluster: &SimCluster, ms: u64) -> Locker {
 
 #[tokio::test(start_paused = true)]
 async fn empty_prefix_warns_and_is_refused_with_raw_keys() {
-    let (cluster, warnings) = (SimCluster::new(1), Logs::default());
+    let (cluster, warnings) = (new_cluster(1), Logs::default());
     let _default = warnings.capture_warnings();
     raw(&cluster).await;
     let error =
@@ -41,7 +45,7 @@ async fn empty_prefix_warns_and_is_refused_with_raw_keys() {
 
 #[tokio::test(start_paused = true)]
 async fn metadata_keys_are_refused_as_raw_names() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let locker = raw(&cluster).await;
     for key in
         "marker max waited lock:a wait:a raw-wait:a fence:a done:a started:a job:a:b".split(' ')
@@ -64,7 +68,7 @@ async fn foreign_release_is_noticed_within_250_ms() {
     for (nodes, held_ms) in
         [1, 3].into_iter().flat_map(|nodes| [5, 90, 700, 9_000].map(|ms| (nodes, ms)))
     {
-        let cluster = SimCluster::new(nodes);
+        let cluster = new_cluster(nodes);
         let locker = raw(&cluster).await;
         (0..nodes).for_each(|node| cluster.set_key(node, "r", Some("foreign"), None));
         let mut waiter = Box::pin(locker.acquire_fenced("r"));
@@ -78,7 +82,7 @@ async fn foreign_release_is_noticed_within_250_ms() {
 #[ignore = "slow"]
 async fn busy_raw_clients_leave_turns_for_pollers() {
     for (clients, tasks, hold_ms) in [(1, 1, 5), (1, 1, 300), (1, 8, 5), (1, 2, 50), (3, 2, 5)] {
-        let cluster = SimCluster::new(1);
+        let cluster = new_cluster(1);
         let lockers = join_all((0..clients).map(|_| raw(&cluster))).await;
         let turns: Vec<Cell<u32>> = vec![Cell::new(0); clients * tasks];
         let ours =
@@ -105,7 +109,7 @@ async fn busy_raw_clients_leave_turns_for_pollers() {
 
 #[tokio::test(start_paused = true)]
 async fn raw_cooldown_never_refuses_a_free_lock() {
-    let locker = raw(&SimCluster::new(3)).await;
+    let locker = raw(&new_cluster(3)).await;
     for wait_ms in [0, 20, 0] {
         let (guard, took) =
             timed(locker.with_options(LockOptions::new().wait_timeout(MS(wait_ms))).acquire("r"))
@@ -117,7 +121,7 @@ async fn raw_cooldown_never_refuses_a_free_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn raw_waiters_do_not_delay_other_locks() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let locker = builder(&cluster).raw_lock_keys().max_in_flight(8).connect().await.unwrap();
     cluster.set_key(0, "r", Some("foreign"), None);
     let waiter = locker.with_options(LockOptions::new().wait_timeout(MS(2_000)));
@@ -133,14 +137,14 @@ async fn raw_waiters_do_not_delay_other_locks() {
 
 #[tokio::test(start_paused = true)]
 async fn raw_waiter_adapts_to_slow_nodes() {
-    let locker = raw_with_latency(&SimCluster::new(3), 150).await;
+    let locker = raw_with_latency(&new_cluster(3), 150).await;
     let _guard = locker.acquire_fenced("r").await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn raw_lock_with_waiters_survives_a_rolling_restart() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let guard = raw(&cluster).await.acquire("r").await.unwrap();
     // Distant waiters occupy a free node almost continuously, so the holder needs a reservation.
     let distant = raw_with_latency(&cluster, 80).await;
@@ -163,7 +167,7 @@ async fn raw_lock_with_waiters_survives_a_rolling_restart() {
 
 #[tokio::test(start_paused = true)]
 async fn tokens_increase_across_raw_and_prefixed_keys() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let lockers = [raw(&cluster).await, builder(&cluster).connect().await.unwrap()];
     let mut last: u64 = 0;
     for locker in lockers.iter().cycle().take(6) {
@@ -176,7 +180,7 @@ async fn tokens_increase_across_raw_and_prefixed_keys() {
 
 #[tokio::test(start_paused = true)]
 async fn detached_raw_key_stays_until_it_is_resumed_or_expires() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (first, second) = (raw(&cluster).await, raw(&cluster).await);
     let ticket = first.acquire("r").await.unwrap().detach(MS(30_000)).await.unwrap();
     drop(second.resume(&ticket).await.unwrap().detach(MS(30_000)).await.unwrap());

@@ -12,9 +12,12 @@ use quorumlock::{
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::{Duration, sleep};
 
-use crate::support::{
-    admit::Admitted,
-    seeds::{for_each_seed, from_and_runs},
+use crate::{
+    fixture::new_cluster,
+    support::{
+        admit::Admitted,
+        seeds::{for_each_seed, from_and_runs},
+    },
 };
 
 const KEY: &str = "test:lock:a";
@@ -85,7 +88,7 @@ async fn connect(cluster: &SimCluster) -> Admitted<SimLink> {
 
 /// Returns the index of the first step that breaks the invariant.
 async fn play(steps: &[(Step, usize)], denied: Option<&str>) -> Option<usize> {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let link = connect(&cluster).await;
     denied.inspect(|command| cluster.deny_command(0, command));
     let no_marker_id = AdmissionEpoch::none(&FleetKeys::with_prefix("test:").called("me"));
@@ -194,7 +197,7 @@ fn only_its_owner_takes_away_a_counted_vote() {
 
 #[tokio::test(start_paused = true)]
 async fn release_without_a_hand_off_keeps_the_queue() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let link = connect(&cluster).await;
     let holder = Owner::new(OwnerId::random());
     link.call(&holder.request(0), LIMIT).await.unwrap();

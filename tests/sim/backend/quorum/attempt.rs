@@ -4,20 +4,20 @@
 
 use std::{pin::pin, time::Duration};
 
-use quorumlock::{AcquireError, ClockDrift, FencingToken, LockOptions, sim::SimCluster};
+use quorumlock::{AcquireError, ClockDrift, FencingToken, LockOptions};
 use tokio::time::sleep;
 
 use crate::{
     fixture::{
-        ANOTHER, KEY, ONE_WAY, ROUND_TRIP, connect_with, holders, impatient, owner_on, pass, timed,
-        until, until_clean,
+        ANOTHER, KEY, ONE_WAY, ROUND_TRIP, connect_with, holders, impatient, new_cluster, owner_on,
+        pass, timed, until, until_clean,
     },
     support::{futures::give_up_after, timing::MS},
 };
 
 #[tokio::test(start_paused = true)]
 async fn validity_is_counted_from_the_attempt_that_succeeded() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = connect_with(&cluster, impatient()).await;
     let (ttl, drift) = (Duration::from_secs(1), MS(12));
     let held_for = MS(1_200);
@@ -32,7 +32,7 @@ async fn validity_is_counted_from_the_attempt_that_succeeded() {
 // The grants arrive in time, but the caller is not polled until too late.
 #[tokio::test(start_paused = true)]
 async fn grant_polled_too_late_has_no_validity() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let drift = ClockDrift::new(0, MS(500));
     let builder = impatient().sim_client(&cluster.client()).ttl(MS(1_000)).clock_drift(drift);
     let locker = builder.connect().await.unwrap();
@@ -47,7 +47,7 @@ async fn grant_polled_too_late_has_no_validity() {
 #[tokio::test(start_paused = true)]
 async fn tokens_increase_and_take_one_round_trip() {
     for nodes in [1, 3, 5] {
-        let cluster = SimCluster::new(nodes);
+        let cluster = new_cluster(nodes);
         let clients =
             [connect_with(&cluster, impatient()).await, connect_with(&cluster, impatient()).await];
         let mut last = FencingToken::new(0);
@@ -65,7 +65,7 @@ async fn tokens_increase_and_take_one_round_trip() {
 
 #[tokio::test(start_paused = true)]
 async fn try_acquire_sends_one_request_per_node() {
-    let cluster = SimCluster::new(5);
+    let cluster = new_cluster(5);
     let (holder, locker) =
         (connect_with(&cluster, impatient()).await, connect_with(&cluster, impatient()).await);
     let _guard = holder.acquire("r").await.unwrap();
@@ -90,7 +90,7 @@ async fn try_acquire_sends_one_request_per_node() {
 
 #[tokio::test(start_paused = true)]
 async fn tied_vote_reports_contention_after_one_round_trip() {
-    let cluster = SimCluster::new(4);
+    let cluster = new_cluster(4);
     let locker = connect_with(&cluster, impatient()).await;
     cluster.set_key(1, KEY, ANOTHER, None);
     cluster.set_key(3, KEY, ANOTHER, None);
@@ -104,7 +104,7 @@ async fn tied_vote_reports_contention_after_one_round_trip() {
 
 #[tokio::test(start_paused = true)]
 async fn partial_grant_does_not_block_the_next_attempt() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = connect_with(&cluster, impatient()).await;
     cluster.set_key(1, KEY, ANOTHER, None);
     cluster.set_key(2, KEY, ANOTHER, None);
@@ -125,7 +125,7 @@ async fn partial_grant_does_not_block_the_next_attempt() {
 // A node grants a repeated request of the same owner again, so a reused ID would give a second holder.
 #[tokio::test(start_paused = true)]
 async fn each_attempt_has_its_own_owner_id() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = connect_with(&cluster, impatient()).await;
     let first = locker.try_acquire("r").await.unwrap();
     assert!(locker.try_acquire("r").await.unwrap_err().is_contended());

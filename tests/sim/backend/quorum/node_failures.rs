@@ -4,15 +4,11 @@
 
 use std::time::Duration;
 
-use quorumlock::{
-    ExtendError, Locker,
-    node::NodeFailure,
-    sim::{LinkFaults, SimCluster},
-};
+use quorumlock::{ExtendError, Locker, node::NodeFailure, sim::LinkFaults};
 
 use crate::fixture::{
     NODE_TIMEOUT, ONE_WAY, ROUND_TRIP, connect_in, connect_with, failed, holders, impatient,
-    is_silent, no_quorum, timed, timed_out, until, until_clean,
+    is_silent, new_cluster, no_quorum, timed, timed_out, until, until_clean,
 };
 
 /// Measures ten acquire-release cycles.
@@ -27,7 +23,7 @@ async fn ten_pairs(locker: &Locker) -> Vec<Duration> {
 
 #[tokio::test(start_paused = true)]
 async fn frozen_minority_adds_no_latency() {
-    let cluster = SimCluster::new(5);
+    let cluster = new_cluster(5);
     let locker = connect_with(&cluster, impatient()).await;
     let healthy = ten_pairs(&locker).await;
     cluster.freeze(3);
@@ -39,7 +35,7 @@ async fn frozen_minority_adds_no_latency() {
 
 #[tokio::test(start_paused = true)]
 async fn three_frozen_nodes_of_five_cost_one_node_timeout_once() {
-    let cluster = SimCluster::new(5);
+    let cluster = new_cluster(5);
     let locker = connect_with(&cluster, impatient()).await;
     (0..3).for_each(|node| cluster.freeze(node));
 
@@ -59,7 +55,7 @@ async fn three_frozen_nodes_of_five_cost_one_node_timeout_once() {
 
 #[tokio::test(start_paused = true)]
 async fn node_error_costs_only_one_vote() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = connect_with(&cluster, impatient()).await;
     cluster.crash(2);
     let (guard, took) = timed(locker.try_acquire("r")).await;
@@ -76,7 +72,7 @@ async fn node_error_costs_only_one_vote() {
 
 #[tokio::test(start_paused = true)]
 async fn unresponsive_node_of_two_costs_one_timeout() {
-    let cluster = SimCluster::new(2);
+    let cluster = new_cluster(2);
     let locker = connect_with(&cluster, impatient()).await;
     cluster.freeze(0);
     for (attempt, expected) in [NODE_TIMEOUT, Duration::ZERO].into_iter().enumerate() {
@@ -88,7 +84,7 @@ async fn unresponsive_node_of_two_costs_one_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn dead_node_of_two_is_an_outage_after_reconnect_fails() {
-    let cluster = SimCluster::new(2);
+    let cluster = new_cluster(2);
     let locker = connect_with(&cluster, impatient()).await;
     cluster.crash(1);
     // The first attempt also tries to reconnect.
@@ -102,7 +98,7 @@ async fn dead_node_of_two_is_an_outage_after_reconnect_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn quorum_is_based_on_configured_nodes() {
-    let cluster = SimCluster::new(5);
+    let cluster = new_cluster(5);
     let client = cluster.client();
     let locker = connect_in(&client, impatient()).await;
     client.set_link(0, LinkFaults::partitioned());

@@ -1,20 +1,17 @@
 //! The result of a release, and the hand-off that follows it.
 
-use quorumlock::{
-    LockOptions,
-    sim::{LinkFaults, SimCluster},
-};
+use quorumlock::{LockOptions, sim::LinkFaults};
 use tokio::time::sleep;
 
 use crate::{
-    fixture::{KEY, connect, hold_on_two, owner_on, process},
+    fixture::{KEY, connect, hold_on_two, new_cluster, owner_on, process, seeded_cluster},
     support::timing::MS,
 };
 
 #[tokio::test(start_paused = true)]
 async fn release_fails_after_a_clock_jump_let_another_client_in_and_out() {
     for (delay, is_frozen) in [(0, false), (1_000, false), (1_000, true)] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let (first, second) = (connect(&cluster).await, connect(&cluster).await);
         let guard = hold_on_two(&cluster, &first).await;
         sleep(MS(delay)).await;
@@ -30,7 +27,7 @@ async fn release_fails_after_a_clock_jump_let_another_client_in_and_out() {
 
 #[tokio::test(start_paused = true)]
 async fn lock_granted_by_the_last_request_of_a_wait_is_not_handed_over_again() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (first, second) = (connect(&cluster).await, connect(&cluster).await);
     cluster.set_key(0, KEY, Some("another"), Some(MS(5_000)));
     let options = LockOptions::new().ttl(MS(1_000)).wait_timeout(MS(100));
@@ -46,7 +43,7 @@ async fn lock_granted_by_the_last_request_of_a_wait_is_not_handed_over_again() {
 
 #[tokio::test(start_paused = true)]
 async fn release_after_a_hand_over_succeeds_when_a_voter_crashes() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (process, first) = process(&cluster).await;
     let second = connect(&cluster).await;
     let held = first.acquire("r").await.unwrap();
@@ -67,7 +64,7 @@ async fn late_duplicate_does_not_give_away_a_vote_of_the_last_request() {
     let options = LockOptions::new().ttl(MS(1_000)).without_renewal();
     let mut wins = 0;
     for seed in 0..20 {
-        let cluster = SimCluster::with_seed(3, seed);
+        let cluster = seeded_cluster(3, seed);
         let (earlier_process, earlier) = process(&cluster).await;
         let (later_process, later) = process(&cluster).await;
         (0..3).for_each(|node| cluster.set_key(node, KEY, Some("another"), Some(MS(60_000))));

@@ -4,19 +4,20 @@
 
 use std::time::Duration;
 
-use quorumlock::sim::{LinkFaults, SimCluster};
+use quorumlock::sim::LinkFaults;
 
 use crate::{
     fixture::{
-        ANOTHER, KEY, NODE_TIMEOUT, ONE_WAY, ROUND_TRIP, connect_in, holders, impatient, no_quorum,
-        owner_on, pass, spread, timed, timed_out, until_clean,
+        ANOTHER, KEY, NODE_TIMEOUT, ONE_WAY, ROUND_TRIP, connect_in, holders, impatient,
+        new_cluster, no_quorum, owner_on, pass, seeded_cluster, spread, timed, timed_out,
+        until_clean,
     },
     support::{futures::give_up_after, timing::MS},
 };
 
 /// Drops an attempt after `polls` polls, and returns whether it had acquired the lock.
 async fn acquired_within(polls: usize) -> bool {
-    let cluster = SimCluster::new(5);
+    let cluster = new_cluster(5);
     let client = cluster.client();
     let locker = connect_in(&client, impatient()).await;
     spread(&client, 5);
@@ -39,7 +40,7 @@ async fn acquired_within(polls: usize) -> bool {
 #[tokio::test(start_paused = true)]
 async fn late_acquire_is_rolled_back_within_a_round_trip() {
     for (node_timeout, ghost) in [(MS(50), Duration::ZERO), (NODE_TIMEOUT, ROUND_TRIP)] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let locker = impatient()
             .sim_client(&cluster.client())
             .node_timeout(node_timeout)
@@ -62,7 +63,7 @@ async fn late_acquire_is_rolled_back_within_a_round_trip() {
 
 #[tokio::test(start_paused = true)]
 async fn grant_with_a_lost_reply_is_released() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let client = cluster.client();
     let locker = connect_in(&client, impatient()).await;
     let mut loses_replies = LinkFaults::default();
@@ -94,7 +95,7 @@ async fn acquire_cancelled_at_any_poll_leaves_no_key() {
 #[tokio::test(start_paused = true)]
 async fn wait_cancelled_at_any_poll_leaves_no_key() {
     for polls in 0..40 {
-        let cluster = SimCluster::with_seed(3, 7);
+        let cluster = seeded_cluster(3, 7);
         let client = cluster.client();
         let locker = connect_in(&client, impatient()).await;
         spread(&client, 3);

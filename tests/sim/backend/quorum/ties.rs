@@ -7,13 +7,13 @@ use quorumlock::{
 };
 use tokio::time::{Instant, sleep};
 
-use crate::support::timing::MS;
+use crate::{fixture::new_cluster, support::timing::MS};
 
 const MAX_LATENCY_MS: u64 = 8;
 
 /// Connects `callers` clients with random latencies, and then stops `down` nodes.
 async fn replicas(nodes: usize, down: usize, callers: usize) -> (SimCluster, Vec<Locker>) {
-    let cluster = SimCluster::new(nodes);
+    let cluster = new_cluster(nodes);
     let lockers = join_all((0..callers).map(async |_| {
         let process = cluster.client();
         let locker = Locker::builder().sim_client(&process).connect().await.unwrap();

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use futures::future::join;
-use quorumlock::{
-    Locker,
-    sim::{LinkFaults, SimCluster},
-};
+use quorumlock::{Locker, sim::LinkFaults};
 use tokio::time::{sleep, timeout};
 
-use crate::support::timing::{HOUR, MS};
+use crate::{
+    fixture::seeded_cluster,
+    support::timing::{HOUR, MS},
+};
 
 const WAIT: Duration = Duration::from_millis(100);
 const NODE_TIMEOUT: Duration = Duration::from_millis(50);
@@ -20,7 +20,7 @@ async fn assert_ends_within(limit: Duration, call: impl AsyncFn(&Locker)) {
     lossy.lose_reply = 50;
     for link in [LinkFaults::partitioned(), LinkFaults::latency(20, 30), lossy] {
         for onset in [0, 2, 4] {
-            let cluster = SimCluster::with_seed(3, onset);
+            let cluster = seeded_cluster(3, onset);
             let client = cluster.client();
             let builder = Locker::builder().new_fleet().sim_client(&client);
             let locker = builder.wait(WAIT).node_timeout(NODE_TIMEOUT).connect().await.unwrap();

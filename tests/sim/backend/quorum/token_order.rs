@@ -1,13 +1,10 @@
 //! Tokens increase from one holder to the next despite pauses and wrong clocks.
 
-use quorumlock::{
-    FencedGuard, Locker, NodeState,
-    sim::{LinkFaults, SimCluster},
-};
+use quorumlock::{FencedGuard, Locker, NodeState, sim::LinkFaults};
 use tokio::time::sleep;
 
 use crate::{
-    fixture::connect_in,
+    fixture::{connect_in, new_cluster},
     support::timing::{MS, SECS},
 };
 
@@ -16,7 +13,7 @@ use crate::{
 #[tokio::test(start_paused = true)]
 async fn token_increases_after_a_waiter_was_paused() {
     for pause_at in (1_000..3_000).step_by(40) {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let [dying, paused, running] = [(); 3].map(|()| cluster.client());
         paused.set_link(0, LinkFaults::latency(2, 2));
         paused.set_link(2, LinkFaults::latency(3, 3));
@@ -48,7 +45,7 @@ async fn token_increases_after_a_waiter_was_paused() {
 
 #[tokio::test(start_paused = true)]
 async fn token_increases_after_a_client_with_a_slow_clock_readmits_a_node() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let readmit = async |locker: &Locker, node: usize| {
         cluster.crash(node);
         cluster.restart(node);
@@ -76,7 +73,7 @@ async fn token_increases_after_a_client_with_a_slow_clock_readmits_a_node() {
 /// The two quorums share only node 1, whose counter is behind until the first holder raises it.
 #[tokio::test(start_paused = true)]
 async fn token_increases_without_the_node_that_issued_the_previous_one() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     cluster.count_in_steps(1);
     let locker = connect_in(&cluster.client(), Locker::builder()).await;
     let acquire_without = async |nodes: &[usize]| {
@@ -100,7 +97,7 @@ async fn token_increases_without_the_node_that_issued_the_previous_one() {
 #[tokio::test(start_paused = true)]
 async fn new_names_leave_no_keys_and_consume_one_token_each() {
     for nodes in [1, 3] {
-        let cluster = SimCluster::new(nodes);
+        let cluster = new_cluster(nodes);
         let locker = connect_in(&cluster.client(), Locker::builder()).await;
         let (before, mut tokens) = (cluster.keys(0).len(), Vec::new());
         for order in 0..200 {

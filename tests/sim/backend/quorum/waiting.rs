@@ -7,17 +7,14 @@ use std::{
     time::Duration,
 };
 
-use quorumlock::{
-    LockGuard, LockOptions, Locker,
-    sim::{LinkFaults, SimCluster},
-};
+use quorumlock::{LockGuard, LockOptions, Locker, sim::LinkFaults};
 use tokio::{
     task::JoinHandle,
     time::{Instant, sleep},
 };
 
 use crate::{
-    fixture::{connect, process},
+    fixture::{connect, new_cluster, process, seeded_cluster},
     support::timing::MS,
 };
 
@@ -64,7 +61,7 @@ async fn pass_on(locker: &Locker, held: LockGuard, waiters: usize) -> Vec<usize>
 async fn local_waiters_acquire_in_order_at_constant_cost() {
     let mut costs = Vec::new();
     for waiters in [1, 1_000] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let ((_, holder), (_, waiter)) = (process(&cluster).await, process(&cluster).await);
         let held = hold(&holder).await;
         let before = cluster.operations();
@@ -77,7 +74,7 @@ async fn local_waiters_acquire_in_order_at_constant_cost() {
 
 #[tokio::test(start_paused = true)]
 async fn a_waiter_holds_the_lock_a_round_trip_after_its_release() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let ((_, holder), (_, waiter)) = (process(&cluster).await, process(&cluster).await);
     let held = hold(&holder).await;
     let waiting = wait(&waiter);
@@ -92,7 +89,7 @@ async fn a_waiter_holds_the_lock_a_round_trip_after_its_release() {
 #[tokio::test(start_paused = true)]
 async fn missed_notification_costs_at_most_one_poll_interval() {
     for reset in [false, true] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let ((_, holder), (client, waiter)) = (process(&cluster).await, process(&cluster).await);
         let held = hold(&holder).await;
         let waiting = wait(&waiter);
@@ -118,7 +115,7 @@ async fn missed_notification_costs_at_most_one_poll_interval() {
 
 #[tokio::test(start_paused = true)]
 async fn waiter_retries_when_a_dead_holders_quorum_expires() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let ((dead, holder), (_, waiter)) = (process(&cluster).await, process(&cluster).await);
     let ttl = MS(1_000);
     let held = holder.with_options(LockOptions::new().ttl(ttl)).acquire("r").await.unwrap();
@@ -137,7 +134,7 @@ async fn waiter_retries_when_a_dead_holders_quorum_expires() {
 async fn leftover_key_on_one_node_blocks_no_waiter() {
     let ttl = MS(5_000);
     for (node, waiters, dies) in (0..3).flat_map(|n| [(n, 1, false), (n, 1, true), (n, 3, true)]) {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         cluster.set_key(node, KEY, Some("left over"), None);
         let (client, holder) = process(&cluster).await;
         let held = holder.with_options(LockOptions::new().ttl(ttl)).acquire("r").await.unwrap();
@@ -161,7 +158,7 @@ async fn leftover_key_on_one_node_blocks_no_waiter() {
 
 #[tokio::test(start_paused = true)]
 async fn long_wait_polls_infrequently() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let ((_, holder), (_, waiter)) = (process(&cluster).await, process(&cluster).await);
     let _held = hold(&holder).await;
     let waiting = wait(&waiter);
@@ -179,7 +176,7 @@ async fn long_wait_polls_infrequently() {
 
 #[tokio::test(start_paused = true)]
 async fn waiters_with_split_votes_do_not_leave_the_lock_idle() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let waiters = [process(&cluster).await, process(&cluster).await];
     // Each waiter reaches one of the two remaining nodes first.
     cluster.crash(2);
@@ -196,7 +193,7 @@ async fn waiters_with_split_votes_do_not_leave_the_lock_idle() {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn one_time_waiters_do_not_leave_the_lock_idle() {
-    let cluster = SimCluster::with_seed(5, 7);
+    let cluster = seeded_cluster(5, 7);
     let mut clients = Vec::new();
     for _ in 0..20 {
         let (client, locker) = process(&cluster).await;
@@ -266,7 +263,7 @@ async fn gets_in_beside(greedy: Locker, other: &Locker, is_dropped: bool) {
 #[tokio::test(start_paused = true)]
 async fn low_latency_client_does_not_starve_others() {
     for is_dropped in [false, true] {
-        let cluster = SimCluster::with_seed(5, 1);
+        let cluster = seeded_cluster(5, 1);
         let ((_, near), (client, far)) = (process(&cluster).await, process(&cluster).await);
         (0..5).for_each(|node| client.set_link(node, LinkFaults::latency(4, 5)));
         gets_in_beside(near, &far, is_dropped).await;
@@ -277,7 +274,7 @@ async fn low_latency_client_does_not_starve_others() {
 #[ignore = "slow"]
 async fn acquire_takes_one_round_trip_after_contention_ends() {
     for is_dropped in [false, true] {
-        let cluster = SimCluster::new(5);
+        let cluster = new_cluster(5);
         let ((_, one), (_, other)) = (process(&cluster).await, process(&cluster).await);
         let had = Arc::new(Mutex::new(Vec::new()));
         let both = [(0, one.clone()), (1, other)];
@@ -301,7 +298,7 @@ async fn acquire_takes_one_round_trip_after_contention_ends() {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn contenders_alternate_with_one_request_and_release_per_turn() {
-    let cluster = SimCluster::new(5);
+    let cluster = new_cluster(5);
     let had = Arc::new(Mutex::new(Vec::new()));
     let mut processes = Vec::new();
     for number in 0..5 {
@@ -336,7 +333,7 @@ async fn intermittent_contenders_are_not_delayed() {
     let many = [1, 5, 10, 20, 30, 40, 60].map(|pause| (8, pause));
     let few = [6, 8, 10, 12, 14, 16, 18].map(|pause| (3, pause));
     for (count, pause) in many.into_iter().chain(few) {
-        let cluster = SimCluster::with_seed(5, pause);
+        let cluster = seeded_cluster(5, pause);
         let mut processes = Vec::new();
         for _ in 0..count {
             let (_, locker) = process(&cluster).await;
@@ -361,7 +358,7 @@ async fn intermittent_contenders_are_not_delayed() {
 #[tokio::test(start_paused = true)]
 async fn last_waiter_acquires_after_earlier_waiters_leave() {
     for seed in 0..30 {
-        let cluster = SimCluster::with_seed(5, seed);
+        let cluster = seeded_cluster(5, seed);
         let (_, first) = process(&cluster).await;
         let held = hold(&first).await;
         // These clients stay connected, and remain subscribed for a while.
@@ -387,7 +384,7 @@ async fn last_waiter_acquires_after_earlier_waiters_leave() {
 #[tokio::test(start_paused = true)]
 async fn request_read_late_does_not_hand_off_a_held_lock() {
     for may_kill in [true, false] {
-        let cluster = SimCluster::new(1);
+        let cluster = new_cluster(1);
         cluster.allow_client_kill(0, may_kill);
         let (_, holder) = process(&cluster).await;
         let held = hold(&holder).await;
@@ -417,7 +414,7 @@ async fn request_read_late_does_not_hand_off_a_held_lock() {
 #[tokio::test(start_paused = true)]
 async fn request_read_late_does_not_hand_off_a_renewed_lock() {
     for (may_kill, still_waits) in [(true, false), (false, false), (false, true)] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         cluster.allow_client_kill(0, may_kill);
         let held = hold(&connect(&cluster).await).await;
         let (client, first) = process(&cluster).await;
@@ -463,7 +460,7 @@ async fn resent_request_does_not_hand_off_a_held_lock() {
     // The timing of the penultimate request is random. The last request either also waits for the
     // scripts or finds them loaded by another client.
     for (end, are_loaded) in (800..1_050).step_by(10).flat_map(|end| [(end, false), (end, true)]) {
-        let cluster = SimCluster::new(1);
+        let cluster = new_cluster(1);
         let held = hold(&connect(&cluster).await).await;
         let second = wait(&connect(&cluster).await);
         sleep(MS(10)).await;
@@ -502,7 +499,7 @@ async fn resent_request_does_not_hand_off_a_held_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn late_notification_grants_only_the_remaining_validity() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let ((_, holder), (client, waiter)) = (process(&cluster).await, process(&cluster).await);
     let held = hold(&holder).await;
     let ttl = MS(1_000);
@@ -526,7 +523,7 @@ async fn late_notification_grants_only_the_remaining_validity() {
 // The first waiter releases all its votes during the outage, but still precedes the second.
 #[tokio::test(start_paused = true)]
 async fn waiter_keeps_its_position_through_a_quorum_outage() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (_, holder) = process(&cluster).await;
     let held = hold(&holder).await;
     let (client, first) = process(&cluster).await;
@@ -549,7 +546,7 @@ async fn waiter_keeps_its_position_through_a_quorum_outage() {
 #[tokio::test(start_paused = true)]
 async fn dead_waiters_cost_nothing_and_paused_waiters_one_ttl() {
     for is_killed in [true, false] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let (_, holder) = process(&cluster).await;
         let ttl = MS(8_000);
         let held = hold(&holder).await;
@@ -582,7 +579,7 @@ async fn dead_waiters_cost_nothing_and_paused_waiters_one_ttl() {
 
 #[tokio::test(start_paused = true)]
 async fn new_caller_does_not_overtake_waiters() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let ((_, holder), (_, waiter)) = (process(&cluster).await, process(&cluster).await);
     let (_, newcomer) = process(&cluster).await;
     for _ in 0..20 {
@@ -601,7 +598,7 @@ async fn new_caller_does_not_overtake_waiters() {
 
 #[tokio::test(start_paused = true)]
 async fn current_holder_can_be_queried() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let client = cluster.client();
     let builder = Locker::builder().new_fleet().sim_client(&client).identity("pod-7");
     let (holder, (other, asks)) = (builder.connect().await.unwrap(), process(&cluster).await);
@@ -619,7 +616,7 @@ async fn current_holder_can_be_queried() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_fails_waiters_immediately() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let ((_, holder), (_, waiter)) = (process(&cluster).await, process(&cluster).await);
     let _held = hold(&holder).await;
     let wait = |locker: Locker| tokio::spawn(async move { locker.acquire("r").await });

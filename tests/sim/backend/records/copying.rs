@@ -10,7 +10,7 @@ use quorumlock::{
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    fixture::{DONE, QUARANTINE, once, process, recorded_on},
+    fixture::{DONE, QUARANTINE, new_cluster, once, process, recorded_on},
     support::timing::{HOUR, MS},
 };
 
@@ -60,7 +60,7 @@ fn records(cluster: &SimCluster, node: usize) -> usize {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn all_records_survive_a_rolling_restart_that_waits_for_copying() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (client, locker) = process(&cluster).await;
     let observer = Locker::builder().sim(&cluster).inspect_only().connect().await.unwrap();
     set_latency(&client, 20);
@@ -76,7 +76,7 @@ async fn all_records_survive_a_rolling_restart_that_waits_for_copying() {
 
 /// Returns three nodes whose floors will not follow the clock.
 fn tokens_ahead_of_the_clock() -> SimCluster {
-    let (cluster, max) = (SimCluster::new(3), (1_u64 << 52).to_string());
+    let (cluster, max) = (new_cluster(3), (1_u64 << 52).to_string());
     (0..3).for_each(|node| cluster.set_key(node, "quorumlock:max", Some(&max), None));
     cluster
 }
@@ -121,7 +121,7 @@ async fn restarted_node_proves_no_absence_while_tokens_are_ahead_of_the_clock() 
 #[ignore = "slow"]
 async fn each_node_is_scanned_once_even_if_the_copying_client_dies() {
     for dies in [false, true] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let clients = join_all((0..6).map(|_| process(&cluster))).await;
         sleep(QUARANTINE).await;
         restart(&cluster, 0).await;
@@ -153,7 +153,7 @@ async fn each_node_is_scanned_once_even_if_the_copying_client_dies() {
 
 #[tokio::test(start_paused = true)]
 async fn locked_job_keeps_copying_pending_across_a_takeover() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (client, first) = process(&cluster).await;
     once(&first).await.unwrap();
     // The record is on the first of three pages.
@@ -173,7 +173,7 @@ async fn locked_job_keeps_copying_pending_across_a_takeover() {
 #[tokio::test(start_paused = true)]
 async fn paused_copy_does_not_undo_a_reset() {
     for outlives_the_lock in [false, true] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let ((client, locker), (_, operator)) = (process(&cluster).await, process(&cluster).await);
         once(&locker).await.unwrap();
         sleep(MS(100)).await;
@@ -200,7 +200,7 @@ async fn delayed_copy_is_not_written_under_another_clients_lock() {
     let mut checked = 0;
     // For some of these delays, the reads have run and their replies are on the way.
     for delay in (50..=80).step_by(2) {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let ((client, locker), (_, operator)) = (process(&cluster).await, process(&cluster).await);
         once(&locker).await.unwrap();
         sleep(MS(100)).await;
@@ -227,7 +227,7 @@ async fn delayed_copy_is_not_written_under_another_clients_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn missing_scan_permission_is_reported() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (_, locker) = process(&cluster).await;
     cluster.deny_command(1, "SCAN");
     restart(&cluster, 0).await;
@@ -240,7 +240,7 @@ async fn stopped_client_releases_the_locks_that_it_took_for_copying() {
     for (delay, shuts_down) in
         (0..5).flat_map(|step| [(MS(step * 40), true), (MS(step * 40), false)])
     {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let (client, locker) = process(&cluster).await;
         set_latency(&client, 20);
         fill(&cluster, "quorumlock:done:", 10);
@@ -260,7 +260,7 @@ async fn stopped_client_releases_the_locks_that_it_took_for_copying() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_waits_neither_for_an_idle_future_nor_for_a_node_that_it_never_reached() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (_, locker) = process(&cluster).await;
     cluster.crash(2);
     sleep(MS(1_000)).await;

@@ -8,7 +8,7 @@ use quorumlock::{
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    fixture::one_client,
+    fixture::{new_cluster, one_client},
     support::timing::{MS, SECOND},
 };
 
@@ -20,7 +20,7 @@ fn lazy(cluster: &SimCluster) -> Locker {
 async fn first_attempt_waits_for_the_bootstrap() {
     for (nodes, is_remote) in [(1, false), (1, true), (3, false)] {
         for call in 0..5 {
-            let cluster = SimCluster::new(nodes);
+            let cluster = new_cluster(nodes);
             if is_remote {
                 cluster.set_remote();
             }
@@ -39,7 +39,7 @@ async fn first_attempt_waits_for_the_bootstrap() {
 
 #[tokio::test(start_paused = true)]
 async fn first_read_waits_for_a_slow_connection() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let leader = Locker::builder().sim(&cluster).connect().await.unwrap();
     let _guard = leader.acquire("r").await.unwrap();
     let distant = || {
@@ -57,7 +57,7 @@ async fn first_read_waits_for_a_slow_connection() {
 
 #[tokio::test(start_paused = true)]
 async fn watch_yields_nothing_before_its_first_read() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     (0..3).for_each(|node| cluster.crash(node));
     let mut holders = lazy(&cluster).watch_holder("r");
     timeout(60 * SECOND, holders.next()).await.unwrap_err();
@@ -68,7 +68,7 @@ async fn watch_yields_nothing_before_its_first_read() {
 #[tokio::test(start_paused = true)]
 async fn attempts_do_not_wait_during_an_outage() {
     for fault in [SimCluster::crash, SimCluster::freeze] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let (used, unused) = (lazy(&cluster), lazy(&cluster));
         drop(used.try_acquire("r").await.unwrap());
         sleep(MS(500)).await;
@@ -81,7 +81,7 @@ async fn attempts_do_not_wait_during_an_outage() {
 
 #[tokio::test(start_paused = true)]
 async fn refused_connections_and_a_shutdown_end_the_wait() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = lazy(&cluster);
     let shut_down = async {
         sleep(MS(100)).await;

@@ -9,7 +9,7 @@ use quorumlock::{
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    fixture::backends,
+    fixture::{backends, new_cluster},
     support::timing::{MS, SECOND},
 };
 
@@ -33,7 +33,7 @@ fn is_held(cluster: &SimCluster) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn run_and_try_run_take_one_round_trip_unless_a_call_opts_out() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let locker = distant_client(&cluster).await;
     locker.run("first", succeed).await.unwrap();
     let waiting = locker.with_options(LockOptions::new().release_in_background(false));
@@ -54,7 +54,7 @@ async fn run_and_try_run_take_one_round_trip_unless_a_call_opts_out() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_completes_the_release() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let locker = distant_client(&cluster).await;
     locker.run("r", succeed).await.unwrap();
     assert!(is_held(&cluster));
@@ -93,7 +93,7 @@ async fn loss_before_the_closure_ends_is_still_reported() {
 
 #[tokio::test(start_paused = true)]
 async fn releases_in_flight_on_a_healthy_server_are_no_backlog() {
-    let locker = distant_client(&SimCluster::new(1)).await;
+    let locker = distant_client(&new_cluster(1)).await;
     let task = async |task| {
         for round in 0..3 {
             let name = format!("{task}:{round}");

@@ -2,17 +2,16 @@
 
 use std::{thread, time::Duration};
 
-use quorumlock::sim::SimCluster;
 use tokio::{runtime::Handle, time::Instant};
 
 use crate::{
-    fixture::{ONE_WAY, connect_with, holders, impatient, pass, until_clean},
+    fixture::{ONE_WAY, connect_with, holders, impatient, new_cluster, pass, until_clean},
     support::{futures::give_up_after, timing::MS},
 };
 
 #[tokio::test(start_paused = true)]
 async fn guard_drop_does_not_block_on_frozen_nodes() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = connect_with(&cluster, impatient()).await;
     let guard = locker.acquire("r").await.unwrap();
     (0..3).for_each(|node| cluster.freeze(node));
@@ -30,7 +29,7 @@ async fn guard_drop_does_not_block_on_frozen_nodes() {
 #[tokio::test(start_paused = true)]
 async fn drop_outside_a_runtime_releases_the_lock() {
     for polls in [1, 9] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let locker = connect_with(&cluster, impatient()).await;
         let mut acquiring = Box::pin(async move { locker.acquire("r").await.unwrap() });
         let guard = give_up_after(polls, acquiring.as_mut()).await;

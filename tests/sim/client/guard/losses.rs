@@ -5,12 +5,11 @@ use std::{convert::Infallible, future::pending};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use quorumlock::{
     AcquireError, LeadError, LockOptions, Locker, Partitions, RunError, Schedule, metrics,
-    sim::SimCluster,
 };
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    fixture::backends,
+    fixture::{backends, new_cluster},
     logs::Logs,
     support::timing::{MINUTE, SECOND},
 };
@@ -84,7 +83,7 @@ async fn shutdown_does_not_hide_an_earlier_loss_of_leadership() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_does_not_hide_an_expiry_during_a_pause() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let process = cluster.client();
     let locker = Locker::builder().sim_client(&process).new_fleet().connect().await.unwrap();
     let (series, _) = observe(async {

@@ -1,14 +1,14 @@
 //! A forced release wakes the first waiter.
 
-use quorumlock::{Locker, sim::SimCluster};
+use quorumlock::Locker;
 use tokio::time::{sleep, timeout};
 
-use crate::support::timing::MS;
+use crate::{fixture::new_cluster, support::timing::MS};
 
 #[tokio::test(start_paused = true)]
 async fn forced_release_wakes_the_first_waiter_and_keeps_the_queue() {
     for (nodes, policy) in [(1, "noeviction"), (3, "noeviction"), (1, "volatile-lru")] {
-        let cluster = SimCluster::new(nodes);
+        let cluster = new_cluster(nodes);
         cluster.set_eviction_policy(0, policy);
         let builder = || Locker::builder().new_fleet().sim(&cluster);
         let holder = builder().connect().await.unwrap();

@@ -1,17 +1,16 @@
 //! `holder` and `watch_holder` under faults.
 
 use futures::StreamExt;
-use quorumlock::sim::SimCluster;
 use tokio::time::timeout;
 
 use crate::{
-    fixture::{DEFAULT_TTL, connect, hold_on_two, one_client},
+    fixture::{DEFAULT_TTL, connect, hold_on_two, new_cluster, one_client},
     support::timing::SECOND,
 };
 
 #[tokio::test(start_paused = true)]
 async fn holder_is_unknown_while_a_frozen_node_could_complete_a_majority() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = connect(&cluster).await;
     let _guard = hold_on_two(&cluster, &locker).await;
     cluster.freeze(1);

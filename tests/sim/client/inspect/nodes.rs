@@ -10,7 +10,7 @@ use quorumlock::{
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    fixture::{pass, until},
+    fixture::{new_cluster, pass, seeded_cluster, until},
     support::timing::MS,
 };
 
@@ -71,7 +71,7 @@ fn words(changes: &[NodeStatus]) -> Vec<(&str, &'static str)> {
 
 #[tokio::test(start_paused = true)]
 async fn since_is_the_time_of_the_last_state_change() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = ready_client(&cluster).await;
     let began = node(&locker, 1).since;
     assert!(began <= Instant::now());
@@ -105,7 +105,7 @@ async fn since_is_the_time_of_the_last_state_change() {
 
 #[tokio::test(start_paused = true)]
 async fn new_reason_for_the_same_state_keeps_since() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = ready_client(&cluster).await;
     cluster.crash(0);
     cluster.restart(0);
@@ -135,7 +135,7 @@ async fn new_reason_for_the_same_state_keeps_since() {
 
 #[tokio::test(start_paused = true)]
 async fn events_report_initial_states_then_changes() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = ready_client(&cluster).await;
     let mut events = locker.node_events();
     let all_vote = [("n0", "voting"), ("n1", "voting"), ("n2", "voting")];
@@ -165,7 +165,7 @@ async fn events_report_initial_states_then_changes() {
 
 #[tokio::test(start_paused = true)]
 async fn events_include_nodes_that_never_connected() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     cluster.freeze(2);
     let locker = builder(&cluster).connect().await.unwrap();
     let mut events = locker.node_events();
@@ -179,7 +179,7 @@ async fn events_include_nodes_that_never_connected() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_reader_receives_the_latest_state() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = ready_client(&cluster).await;
     let mut events = locker.node_events();
     changes(&mut events);
@@ -202,7 +202,7 @@ async fn slow_reader_receives_the_latest_state() {
 
 #[tokio::test(start_paused = true)]
 async fn flapping_node_does_not_starve_other_events() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = ready_client(&cluster).await;
     for (flaps, fails) in [(0, 2), (2, 0)] {
         let mut events = locker.node_events();
@@ -226,7 +226,7 @@ async fn flapping_node_does_not_starve_other_events() {
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_next_loses_no_event() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = ready_client(&cluster).await;
     let mut events = locker.node_events();
     drop(events.next());
@@ -245,7 +245,7 @@ async fn cancelled_next_loses_no_event() {
 async fn events_end_when_the_client_is_shut_down_or_dropped() {
     let all = [("n0", "shut down"), ("n1", "shut down"), ("n2", "shut down")];
     for is_dropped in [false, true] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let locker = ready_client(&cluster).await;
         let mut events = locker.node_events();
         changes(&mut events);
@@ -270,7 +270,7 @@ async fn events_end_when_the_client_is_shut_down_or_dropped() {
 #[ignore = "slow"]
 async fn bootstrapping_clients_all_observe_admission_promptly() {
     for seed in 0..100 {
-        let cluster = SimCluster::with_seed(5, seed);
+        let cluster = seeded_cluster(5, seed);
         let started = Instant::now();
         let clients = (0..5).map(|number| {
             let client = cluster.client();

@@ -1,10 +1,10 @@
 //! Revocations under faults. The conformance cases cover the ordinary ones.
 
-use quorumlock::{LockOptions, sim::SimCluster};
+use quorumlock::LockOptions;
 use tokio::time::sleep;
 
 use crate::{
-    fixture::{DEFAULT_TTL, backends, connect, hold_on_two, two_clients},
+    fixture::{DEFAULT_TTL, backends, connect, hold_on_two, new_cluster, two_clients},
     support::timing::MS,
 };
 
@@ -40,7 +40,7 @@ async fn revocation_spares_another_acquisition() {
 
 #[tokio::test(start_paused = true)]
 async fn revoked_lock_survives_eviction() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     cluster.set_eviction_policy(0, "volatile-lru");
     let locker = connect(&cluster).await;
     let guard =

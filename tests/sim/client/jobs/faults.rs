@@ -10,7 +10,7 @@ use quorumlock::{
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::{
-    fixture::{DONE, QUARANTINE, once, process, recorded_on},
+    fixture::{DONE, QUARANTINE, new_cluster, once, process, recorded_on, seeded_cluster},
     support::timing::{HOUR, MS},
 };
 
@@ -30,7 +30,7 @@ async fn restart(cluster: &SimCluster, node: usize) {
 #[ignore = "slow"]
 async fn stall_at_any_point_neither_skips_nor_repeats_the_job() {
     for seed in 0..180_u64 {
-        let cluster = SimCluster::with_seed(if seed % 2 == 0 { 1 } else { 3 }, seed);
+        let cluster = seeded_cluster(if seed % 2 == 0 { 1 } else { 3 }, seed);
         let replicas = join_all((0..3).map(|_| process(&cluster))).await;
         for (client, _) in &replicas {
             (0..cluster.len()).for_each(|node| client.set_link(node, LinkFaults::latency(0, 4)));
@@ -51,7 +51,7 @@ async fn stall_at_any_point_neither_skips_nor_repeats_the_job() {
 #[tokio::test(start_paused = true)]
 async fn record_is_written_after_cancellation_and_before_shutdown() {
     for shuts_down in [false, true] {
-        let cluster = SimCluster::new(1);
+        let cluster = new_cluster(1);
         let (_, locker) = process(&cluster).await;
         let job = locker.once("r", HOUR, async |_| {
             cluster.freeze(0);
@@ -72,7 +72,7 @@ async fn record_is_written_after_cancellation_and_before_shutdown() {
 
 #[tokio::test(start_paused = true)]
 async fn retry_does_not_cost_the_next_period() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let ((_, a), (_, b)) = (process(&cluster).await, process(&cluster).await);
     let (period, started) = (MS(60_000), Instant::now());
     let failing = async |_: &mut LockGuard| {
@@ -97,7 +97,7 @@ async fn retry_does_not_cost_the_next_period() {
 
 #[tokio::test(start_paused = true)]
 async fn stalled_node_is_awaited_only_if_the_others_may_have_lost_the_record() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (_, locker) = process(&cluster).await;
     cluster.freeze(2);
     assert_eq!(timeout(MS(600), once(&locker)).await, Ok(Ok(Once::Ran(7))));
@@ -120,7 +120,7 @@ async fn stalled_node_is_awaited_only_if_the_others_may_have_lost_the_record() {
 
 #[tokio::test(start_paused = true)]
 async fn records_survive_a_rolling_restart_with_their_ttl() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let ((_, locker), _second) = (process(&cluster).await, process(&cluster).await);
     for job in 0..40 {
         locker.once(&job.to_string(), HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
@@ -139,7 +139,7 @@ async fn records_survive_a_rolling_restart_with_their_ttl() {
 
 #[tokio::test(start_paused = true)]
 async fn copying_waits_for_the_lock_and_does_not_undo_a_reset() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (_, locker) = process(&cluster).await;
     once(&locker).await.unwrap();
     let guard = locker.acquire("r").await.unwrap();
@@ -165,7 +165,7 @@ fn job_error_is_displayed_with_its_cause() {
 #[tokio::test(start_paused = true)]
 async fn outage_or_late_retry_does_not_cost_the_next_period() {
     for is_outage in [true, false] {
-        let cluster = SimCluster::new(1);
+        let cluster = new_cluster(1);
         let (client, locker) = process(&cluster).await;
         client.set_link(0, LinkFaults::latency(1, 1));
         let (period, started) = (MS(60_000), Instant::now());
@@ -192,7 +192,7 @@ async fn outage_or_late_retry_does_not_cost_the_next_period() {
 async fn rejected_read_of_the_record_does_not_repeat_the_job() {
     for policy in ["noeviction", "volatile-lru"] {
         for delay in 0..40 {
-            let cluster = SimCluster::new(1);
+            let cluster = new_cluster(1);
             cluster.set_eviction_policy(0, policy);
             let (client, locker) = process(&cluster).await;
             assert_eq!(once(&locker).await, Ok(Once::Ran(7)));

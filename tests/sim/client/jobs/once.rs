@@ -11,22 +11,22 @@ use std::{
 
 use futures::future::join_all;
 use quorumlock::{
-    AcquireError, LockGuard, LockOptions, Locker, Once, OnceError, OptionsError,
-    sim::{LinkFaults, SimCluster},
+    AcquireError, LockGuard, LockOptions, Locker, Once, OnceError, OptionsError, sim::LinkFaults,
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::{
     fixture::{
-        DEFAULT_TTL, DONE, QUARANTINE, connect, once, one_client, process, recorded_on, work,
+        DEFAULT_TTL, DONE, QUARANTINE, connect, new_cluster, once, one_client, process,
+        recorded_on, seeded_cluster, work,
     },
     support::timing::{HOUR, MS},
 };
 
 #[tokio::test(start_paused = true)]
 async fn job_runs_again_when_its_record_expires() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let ((_, a), (_, b)) = (process(&cluster).await, process(&cluster).await);
     assert_eq!(once(&a).await, Ok(Once::Ran(7)));
     assert_eq!(recorded_on(&cluster), [0, 1, 2]);
@@ -39,7 +39,7 @@ async fn job_runs_again_when_its_record_expires() {
 
 #[tokio::test(start_paused = true)]
 async fn call_does_not_wait_for_a_running_job() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let ((_, a), (_, b)) = (process(&cluster).await, process(&cluster).await);
     let late = async {
         sleep(MS(20)).await;
@@ -53,7 +53,7 @@ async fn call_does_not_wait_for_a_running_job() {
 
 #[tokio::test(start_paused = true)]
 async fn next_call_retries_after_an_error_panic_or_crash() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let ((dies, a), (_, b)) = (process(&cluster).await, process(&cluster).await);
     let failed = b.once("r", HOUR, async |_| work(Err("no paper")).await).await;
     assert_eq!(failed, Err(OnceError::Body("no paper")));
@@ -75,7 +75,7 @@ async fn next_call_retries_after_an_error_panic_or_crash() {
 #[ignore = "slow"]
 async fn one_of_several_simultaneous_calls_runs_the_job() {
     for seed in 0..200 {
-        let cluster = SimCluster::with_seed([1, 2, 3, 5][seed % 4], seed.try_into().unwrap());
+        let cluster = seeded_cluster([1, 2, 3, 5][seed % 4], seed.try_into().unwrap());
         let mut replicas = Vec::new();
         for _ in 0..2 + seed % 5 {
             let (client, locker) = process(&cluster).await;
@@ -90,7 +90,7 @@ async fn one_of_several_simultaneous_calls_runs_the_job() {
 
 #[tokio::test(start_paused = true)]
 async fn job_runs_although_abandoned_votes_are_split() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (_, locker) = process(&cluster).await;
     for (node, owner) in ["a", "b", "c"].into_iter().enumerate() {
         cluster.set_key(node, "quorumlock:lock:r", Some(owner), Some(MS(150)));
@@ -104,7 +104,7 @@ async fn job_runs_although_abandoned_votes_are_split() {
 async fn job_runs_once_in_each_of_many_periods() {
     const PERIODS: usize = crate::support::seeds::short_or_long(150, 1_000);
     const PERIOD: Duration = Duration::from_secs(10);
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let began = Instant::now() + PERIOD;
     let runs: Arc<Vec<AtomicU32>> = Arc::new((0..PERIODS).map(|_| AtomicU32::new(0)).collect());
     let mut replicas = Vec::new();
@@ -144,7 +144,7 @@ async fn job_runs_once_in_each_of_many_periods() {
 
 #[tokio::test(start_paused = true)]
 async fn period_counts_from_the_start_of_the_job() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (_, locker) = process(&cluster).await;
     let long = async |_: &mut LockGuard| -> Result<(), &str> {
         sleep(MS(8_900)).await;
@@ -159,7 +159,7 @@ async fn period_counts_from_the_start_of_the_job() {
 
 #[tokio::test(start_paused = true)]
 async fn one_surviving_record_repairs_the_others() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (_, locker) = process(&cluster).await;
     assert_eq!(once(&locker).await, Ok(Once::Ran(7)));
     for node in [0, 1, 2, 0] {
@@ -178,7 +178,7 @@ async fn one_surviving_record_repairs_the_others() {
 
 #[tokio::test(start_paused = true)]
 async fn job_repeats_after_total_data_loss() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (_, locker) = process(&cluster).await;
     assert_eq!(once(&locker).await, Ok(Once::Ran(7)));
     (0..3).for_each(|node| cluster.crash(node));
@@ -189,7 +189,7 @@ async fn job_repeats_after_total_data_loss() {
 
 #[tokio::test(start_paused = true)]
 async fn job_needs_a_quorum_without_a_record() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (client, locker) = process(&cluster).await;
     let far = LinkFaults::latency(20, 20);
     (0..3).for_each(|node| client.set_link(node, far));
@@ -206,7 +206,7 @@ async fn job_needs_a_quorum_without_a_record() {
 
 #[tokio::test(start_paused = true)]
 async fn unrecorded_job_returns_its_value() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (client, locker) = process(&cluster).await;
     let cut_off = async |_: &mut LockGuard| -> Result<u32, &str> {
         (0..2).for_each(|node| client.set_link(node, LinkFaults::partitioned()));
@@ -220,7 +220,7 @@ async fn unrecorded_job_returns_its_value() {
 
 #[tokio::test(start_paused = true)]
 async fn job_with_a_lost_lock_returns_its_value() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (_, locker) = process(&cluster).await;
     let deleted = async |_: &mut LockGuard| -> Result<u32, &str> {
         (0..2).for_each(|node| cluster.delete_key(node, "quorumlock:lock:r"));
@@ -234,7 +234,7 @@ async fn job_with_a_lost_lock_returns_its_value() {
 #[tokio::test(start_paused = true)]
 async fn record_precedes_the_release() {
     for seed in 0..20 {
-        let cluster = SimCluster::with_seed(3, seed);
+        let cluster = seeded_cluster(3, seed);
         let ((client, a), (_, b)) = (process(&cluster).await, process(&cluster).await);
         (0..3).for_each(|node| client.set_link(node, LinkFaults::latency(1, 60)));
         let next = async {
@@ -254,7 +254,7 @@ async fn record_precedes_the_release() {
 
 #[tokio::test(start_paused = true)]
 async fn idle_job_is_cancelled_on_loss() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (client, locker) = process(&cluster).await;
     // In a task of its own, which only the loss can wake.
     let work = tokio::spawn(async move {
@@ -268,7 +268,7 @@ async fn idle_job_is_cancelled_on_loss() {
 
 #[tokio::test(start_paused = true)]
 async fn job_does_not_resume_after_a_long_pause() {
-    let (cluster, steps) = (SimCluster::new(3), Arc::new(AtomicU32::new(0)));
+    let (cluster, steps) = (new_cluster(3), Arc::new(AtomicU32::new(0)));
     let (client, other) = (cluster.client(), connect(&cluster).await);
     let (of_work, counted) = (client.clone(), Arc::clone(&steps));
     // The process's first task, so that it resumes first.
@@ -297,7 +297,7 @@ async fn job_does_not_resume_after_a_long_pause() {
 
 #[tokio::test(start_paused = true)]
 async fn invalid_retention_is_rejected() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (_, locker) = process(&cluster).await;
     let refused = |came| match came {
         Err(OnceError::<(), ()>::Acquire(AcquireError::Options(error))) => error,

@@ -1,10 +1,10 @@
 //! The fencing tokens of jobs.
 
-use quorumlock::{LockGuard, Once, sim::SimCluster};
+use quorumlock::{LockGuard, Once};
 use tokio::time::sleep;
 
 use crate::{
-    fixture::{backends, connect, report_token},
+    fixture::{backends, connect, new_cluster, report_token},
     support::timing::{HOUR, SECOND},
 };
 
@@ -33,7 +33,7 @@ async fn jobs_have_a_fencing_token() {
 #[tokio::test(start_paused = true)]
 async fn job_runs_without_a_token_if_the_counter_is_invalid() {
     for (nodes, value) in [(1, "text"), (3, "9007199254740991")] {
-        let cluster = SimCluster::new(nodes);
+        let cluster = new_cluster(nodes);
         let locker = connect(&cluster).await;
         (0..nodes)
             .for_each(|node| cluster.set_key(node, "quorumlock:fence:job", Some(value), None));
@@ -45,7 +45,7 @@ async fn job_runs_without_a_token_if_the_counter_is_invalid() {
 #[tokio::test(start_paused = true)]
 async fn job_keeps_its_token_through_an_outage() {
     for seconds in 2..8 {
-        let cluster = SimCluster::new(1);
+        let cluster = new_cluster(1);
         let locker = connect(&cluster).await;
         cluster.freeze(0);
         let (result, ()) = tokio::join!(locker.once("job", HOUR, report_token), async {

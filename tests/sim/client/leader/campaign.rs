@@ -8,7 +8,10 @@ use quorumlock::{
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::{sleep, timeout};
 
-use crate::support::timing::{MS, SECOND};
+use crate::{
+    fixture::{new_cluster, seeded_cluster},
+    support::timing::{MS, SECOND},
+};
 
 type Token = Option<FencingToken>;
 
@@ -47,7 +50,7 @@ async fn pair(cluster: &SimCluster) -> (Replica, Replica, Token) {
 
 #[tokio::test(start_paused = true)]
 async fn candidate_rejoins_after_a_loss() {
-    let (a, b, first) = pair(&SimCluster::new(3)).await;
+    let (a, b, first) = pair(&new_cluster(3)).await;
     assert_eq!(b.election.leader().await.unwrap().unwrap().identity(), "a");
     a.set_links(LinkFaults::partitioned);
     assert_eq!(change(&a.election, first).await, Ok(None));
@@ -62,7 +65,7 @@ async fn candidate_rejoins_after_a_loss() {
 
 #[tokio::test(start_paused = true)]
 async fn paused_leader_reads_the_clock() {
-    let (a, b, first) = pair(&SimCluster::new(3)).await;
+    let (a, b, first) = pair(&new_cluster(3)).await;
     a.process.pause();
     let second = change(&b.election, None).await.unwrap();
     assert!(!a.election.is_leader());
@@ -73,7 +76,7 @@ async fn paused_leader_reads_the_clock() {
 
 #[tokio::test(start_paused = true)]
 async fn resign_lowers_the_flag_before_the_release() {
-    let (a, b, _) = pair(&SimCluster::new(3)).await;
+    let (a, b, _) = pair(&new_cluster(3)).await;
     assert_eq!(a.election.clone().resign().now_or_never(), None);
     assert!(!a.election.is_leader());
     let resigned = tokio::time::Instant::now();
@@ -85,7 +88,7 @@ async fn resign_lowers_the_flag_before_the_release() {
 
 #[tokio::test(start_paused = true)]
 async fn last_drop_leaves_the_election() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (a, b, _) = pair(&cluster).await;
     let c = Replica::start(&cluster, "c").await;
     let (clone, mut events) = (a.election.clone(), a.locker.node_events());
@@ -102,7 +105,7 @@ async fn last_drop_leaves_the_election() {
 
 #[tokio::test(start_paused = true)]
 async fn end_of_a_campaign_is_reported() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (a, b, first) = pair(&cluster).await;
     let empty = AcquireError::Options(OptionsError::ResourceEmpty);
     assert_eq!(a.locker.campaign("").unwrap_err(), empty.into());
@@ -122,7 +125,7 @@ async fn end_of_a_campaign_is_reported() {
 
 #[tokio::test(start_paused = true)]
 async fn campaign_ignores_wait_and_max_hold() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = Locker::builder().sim(&cluster).max_hold(3 * SECOND).connect().await.unwrap();
     let impatient = locker.with_options(LockOptions::new().wait_timeout(2 * SECOND));
     let election = impatient.campaign("leader").unwrap();
@@ -141,7 +144,7 @@ async fn campaign_ignores_wait_and_max_hold() {
 async fn one_leader_under_random_faults() {
     let mut terms = 0;
     for seed in 0..8 {
-        let (cluster, mut rng) = (SimCluster::with_seed(3, seed), StdRng::seed_from_u64(seed));
+        let (cluster, mut rng) = (seeded_cluster(3, seed), StdRng::seed_from_u64(seed));
         let (a, b, mut last) = pair(&cluster).await;
         let all = [a, b, Replica::start(&cluster, "c").await];
         for _ in 0..12 {

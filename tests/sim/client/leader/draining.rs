@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use quorumlock::{LeadError, Locker, PartitionGuard, Partitions, sim::SimCluster};
+use quorumlock::{LeadError, Locker, PartitionGuard, Partitions};
 use tokio::{
     task::JoinHandle,
     time::{Instant, sleep, timeout},
@@ -15,7 +15,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    fixture::{connect, one_client, two_clients},
+    fixture::{connect, new_cluster, one_client, two_clients},
     logs::Logs,
     support::timing::{MINUTE, MS, SECS},
 };
@@ -177,7 +177,7 @@ async fn move_waits_for_the_drain_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn replicas_of_both_methods_share_the_partitions() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let mut draining = Replica::start(&connect(&cluster).await, Partitions::new(8), quick);
     let locker = connect(&cluster).await;
     let starts = Mutex::new(0);

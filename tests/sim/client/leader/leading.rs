@@ -15,7 +15,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    fixture::{DEFAULT_TTL, delete, one_client},
+    fixture::{DEFAULT_TTL, delete, new_cluster, one_client, seeded_cluster},
     logs::Logs,
     support::timing::{MS, SECOND},
 };
@@ -54,7 +54,7 @@ fn assert_one_at_a_time(steps: &Steps) {
 #[ignore = "slow"]
 async fn failed_leader_is_replaced_within_the_ttl() {
     for seed in 0..60 {
-        let (cluster, mut rng) = (SimCluster::with_seed(3, seed), StdRng::seed_from_u64(seed));
+        let (cluster, mut rng) = (seeded_cluster(3, seed), StdRng::seed_from_u64(seed));
         let steps = Steps::default();
         let mut replicas = Vec::new();
         for name in 0..3 {
@@ -81,7 +81,7 @@ async fn failed_leader_is_replaced_within_the_ttl() {
 
 #[tokio::test(start_paused = true)]
 async fn successor_leads_immediately_after_a_clean_exit() {
-    let (cluster, steps) = (SimCluster::new(3), Steps::default());
+    let (cluster, steps) = (new_cluster(3), Steps::default());
     for name in 0..3 {
         replica(&cluster, name, 20, &steps).await;
     }
@@ -102,7 +102,7 @@ async fn successor_leads_immediately_after_a_clean_exit() {
 async fn election_waits_for_a_quorum_and_warns_once() {
     let warnings = Logs::default();
     let _subscriber = warnings.capture_warnings();
-    let (cluster, steps) = (SimCluster::new(3), Steps::default());
+    let (cluster, steps) = (new_cluster(3), Steps::default());
     let client = replica(&cluster, 0, u32::MAX, &steps).await;
     sleep(MS(1_000)).await;
     // A test on another thread may have registered the warning's callsite while our subscriber was
@@ -124,7 +124,7 @@ async fn election_waits_for_a_quorum_and_warns_once() {
 
 #[tokio::test(start_paused = true)]
 async fn only_permanent_errors_end_a_campaign() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = Locker::builder().new_fleet().sim(&cluster).connect().await.unwrap();
     let term = async |_: &FencedGuard| std::future::pending::<()>().await;
     let refused = AcquireError::Options(OptionsError::ResourceEmpty);
@@ -145,7 +145,7 @@ async fn losses_are_logged_with_their_cause_and_max_hold_warns_once() {
     let warnings = Logs::default();
     let _subscriber = warnings.capture_warnings();
     let count = |text: &str| warnings.messages().iter().filter(|line| line.contains(text)).count();
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let builder = Locker::builder().new_fleet().sim(&cluster).max_hold(2 * TTL);
     let locker = builder.connect().await.unwrap();
     tracing::callsite::rebuild_interest_cache();

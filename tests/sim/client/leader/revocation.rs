@@ -2,13 +2,11 @@
 
 use std::{future::pending, time::Duration};
 
-use quorumlock::{
-    AcquireError, LeadError, LockOptions, Locker, sim::SimCluster, store::MemoryStore,
-};
+use quorumlock::{AcquireError, LeadError, LockOptions, Locker, store::MemoryStore};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    fixture::{DEFAULT_TTL, connect_with, new_fleet, one_client},
+    fixture::{DEFAULT_TTL, connect_with, new_fleet, one_client, seeded_cluster},
     support::timing::{MS, SECS},
 };
 
@@ -28,7 +26,7 @@ async fn lead(locker: Locker) -> Result<(), LeadError> {
 #[tokio::test(start_paused = true)]
 async fn standby_succeeds_a_revoked_leader() {
     for (seed, nodes) in (0..12).zip([0, 1, 3].into_iter().cycle()) {
-        let cluster = SimCluster::with_seed(nodes.max(1), seed);
+        let cluster = seeded_cluster(nodes.max(1), seed);
         let store = MemoryStore::new();
         let connect = async |identity| match nodes {
             0 => new_fleet().identity(identity).store(store.clone()).connect().await.unwrap(),

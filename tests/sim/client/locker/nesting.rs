@@ -7,7 +7,7 @@ use quorumlock::{AcquireError, LeadError, LockOptions, Locker, Once, RunError, S
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    fixture::backends,
+    fixture::{backends, new_cluster},
     support::timing::{MINUTE, SECOND},
 };
 
@@ -141,7 +141,7 @@ async fn local_task_that_the_work_drives_is_not_nested() {
 
 #[tokio::test(start_paused = true)]
 async fn timeout_names_the_holder() {
-    let cluster = quorumlock::sim::SimCluster::new(3);
+    let cluster = new_cluster(3);
     let store = quorumlock::store::MemoryStore::new();
     for uses_store in [false, true] {
         let connect = async |identity: &str| {

@@ -2,13 +2,11 @@
 
 use std::{cell::Cell, future::ready, time::Duration};
 
-use quorumlock::{
-    AcquireError, LockGuard, LockOptions, Locker, OnceError, RunError, sim::SimCluster,
-};
+use quorumlock::{AcquireError, LockGuard, LockOptions, Locker, OnceError, RunError};
 use tokio::time::sleep;
 
 use crate::{
-    fixture::{left_behind, process},
+    fixture::{left_behind, new_cluster, process},
     support::timing::{HOUR, MS},
 };
 
@@ -19,7 +17,7 @@ const PAUSE: Duration = Duration::from_secs(12);
 async fn with_each_pause<T>(call: impl AsyncFn(&Locker) -> T) -> Vec<T> {
     let mut results = Vec::new();
     loop {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let (client, locker) = process(&cluster).await;
         let is_finished = Cell::new(false);
         let pause = async {

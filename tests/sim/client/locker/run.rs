@@ -3,11 +3,13 @@
 use std::{error::Error, future::pending};
 
 use futures::FutureExt;
-use quorumlock::{FencedGuard, LockOptions, Locker, RunError, sim::SimCluster};
+use quorumlock::{FencedGuard, LockOptions, Locker, RunError};
 use tokio::time::{Instant, advance, sleep, timeout};
 
 use crate::{
-    fixture::{DEFAULT_TTL, backends, connect, delete, one_client, succeed},
+    fixture::{
+        DEFAULT_TTL, backends, connect, delete, new_cluster, one_client, seeded_cluster, succeed,
+    },
     support::timing::SECOND,
 };
 
@@ -87,7 +89,7 @@ async fn try_run_skips_only_a_held_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn try_run_retries_an_outage_until_its_timeout() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let locker = Locker::builder().sim(&cluster).connect().await.unwrap();
     cluster.crash(0);
     cluster.restart(0);
@@ -101,7 +103,7 @@ async fn try_run_retries_an_outage_until_its_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn try_run_does_not_wait_for_a_holder_after_an_outage() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (holder, locker) = (connect(&cluster).await, connect(&cluster).await);
     let guard = holder.acquire("r").await.unwrap();
     cluster.freeze(0);
@@ -118,7 +120,7 @@ async fn try_run_does_not_wait_for_a_holder_after_an_outage() {
 async fn one_of_three_simultaneous_try_runs_does_the_work() {
     for (nodes, seed) in [3, 5].into_iter().flat_map(|nodes| (0..8).map(move |seed| (nodes, seed)))
     {
-        let (cluster, mut lockers) = (SimCluster::with_seed(nodes, seed), Vec::new());
+        let (cluster, mut lockers) = (seeded_cluster(nodes, seed), Vec::new());
         for _ in 0..3 {
             let process = cluster.client();
             (0..nodes).for_each(|node| {

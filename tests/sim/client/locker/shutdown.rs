@@ -11,16 +11,14 @@ use futures::{
     FutureExt,
     future::{join, join3},
 };
-use quorumlock::{
-    AcquireError, FencedGuard, LeadError, Locker, Partitions, RunError, Schedule, sim::SimCluster,
-};
+use quorumlock::{AcquireError, FencedGuard, LeadError, Locker, Partitions, RunError, Schedule};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     fixture::{
-        DEFAULT_TTL, ROUND_TRIP, backends, connect_with, holders, impatient, one_client, pass,
-        timed, two_clients,
+        DEFAULT_TTL, ROUND_TRIP, backends, connect_with, holders, impatient, new_cluster,
+        one_client, pass, timed, two_clients,
     },
     logs::Logs,
     support::{
@@ -35,7 +33,7 @@ async fn endless() -> Result<(), RunError> {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_times_out_and_reports_pending_releases() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = connect_with(&cluster, impatient()).await;
     let guard = locker.acquire("r").await.unwrap();
     cluster.freeze(1);
@@ -49,7 +47,7 @@ async fn shutdown_times_out_and_reports_pending_releases() {
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_shutdown_continues() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = connect_with(&cluster, impatient()).await;
     let _guard = locker.acquire("r").await.unwrap();
     assert!(give_up_after(1, locker.shutdown()).await.is_none());

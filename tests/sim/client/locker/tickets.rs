@@ -9,7 +9,7 @@ use quorumlock::{
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    fixture::{connect, left_behind, process},
+    fixture::{connect, left_behind, new_cluster, process},
     support::timing::{HOUR, MS, SECS},
 };
 
@@ -38,7 +38,7 @@ fn restart(cluster: &SimCluster, node: usize) {
 
 #[tokio::test(start_paused = true)]
 async fn long_ticket_lengthens_no_quarantine_and_survives_one_restart() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (locker, ticket) = detached(&cluster).await;
     assert_eq!(detached_on(&cluster), [0, 1, 2]);
     restart(&cluster, 0);
@@ -51,7 +51,7 @@ async fn long_ticket_lengthens_no_quarantine_and_survives_one_restart() {
 
 #[tokio::test(start_paused = true)]
 async fn snapshot_does_not_revive_a_used_ticket() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (locker, ticket) = detached(&cluster).await;
     let snapshot = cluster.keys(0);
     locker.resume(&ticket).await.unwrap().release().await.unwrap();
@@ -65,7 +65,7 @@ async fn snapshot_does_not_revive_a_used_ticket() {
 
 #[tokio::test(start_paused = true)]
 async fn holder_reclaims_its_lock_from_a_revived_ticket() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (locker, ticket) = detached(&cluster).await;
     let snapshot = value(&cluster, 0);
     let guard = locker.resume(&ticket).await.unwrap();
@@ -78,7 +78,7 @@ async fn holder_reclaims_its_lock_from_a_revived_ticket() {
 
 #[tokio::test(start_paused = true)]
 async fn ticket_survives_the_restart_of_a_trusted_node() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     cluster.set_persistence(0, Persistence::Always);
     let locker = Locker::builder().sim(&cluster).trust_durability().connect().await.unwrap();
     let ticket = locker.acquire("x").await.unwrap().detach(HOUR).await.unwrap();
@@ -104,7 +104,7 @@ async fn ticket_survives_the_restart_of_a_trusted_node() {
 #[tokio::test(start_paused = true)]
 async fn failed_resume_restores_the_ticket_with_its_expiry() {
     for policy in ["noeviction", "volatile-lru"] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         (0..3).for_each(|node| cluster.set_eviction_policy(node, policy));
         let evict = || {
             (0..3)
@@ -133,7 +133,7 @@ async fn failed_resume_restores_the_ticket_with_its_expiry() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_restores_the_ticket_of_an_unpolled_resume() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (locker, ticket) = detached(&cluster).await;
     let receiver = connect(&cluster).await;
     let mut resume = pin!(receiver.resume(&ticket));
@@ -145,7 +145,7 @@ async fn shutdown_restores_the_ticket_of_an_unpolled_resume() {
 #[tokio::test(start_paused = true)]
 async fn cancelled_detach_releases_the_lock_at_any_step() {
     for delay_ms in 0..4 {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let locker = connect(&cluster).await;
         let guard = locker.acquire("x").await.unwrap();
         assert!(timeout(MS(delay_ms), guard.detach(HOUR)).await.is_err());
@@ -156,7 +156,7 @@ async fn cancelled_detach_releases_the_lock_at_any_step() {
 
 #[tokio::test(start_paused = true)]
 async fn guard_has_ended_when_the_swap_is_sent() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let locker = connect(&cluster).await;
     let mut detach = pin!(locker.acquire("x").await.unwrap().detach(HOUR));
     while detached_on(&cluster).is_empty() {
@@ -169,7 +169,7 @@ async fn guard_has_ended_when_the_swap_is_sent() {
 
 #[tokio::test(start_paused = true)]
 async fn ticket_lists_no_node_that_confirms_after_its_vote() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let locker = connect(&cluster).await;
     let (guard, other) = (locker.acquire("x").await.unwrap(), connect(&cluster).await);
     let mut detach = pin!(guard.detach(HOUR));
@@ -183,7 +183,7 @@ async fn ticket_lists_no_node_that_confirms_after_its_vote() {
 
 #[tokio::test(start_paused = true)]
 async fn key_without_a_counted_vote_is_not_detached() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (client, locker) = process(&cluster).await;
     client.set_link(2, LinkFaults::latency(50, 50));
     let guard = locker.acquire("x").await.unwrap();
@@ -201,7 +201,7 @@ async fn key_without_a_counted_vote_is_not_detached() {
 
 #[tokio::test(start_paused = true)]
 async fn detach_is_not_resent_after_a_disconnection() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (client, locker) = process(&cluster).await;
     let guard = locker.acquire("x").await.unwrap();
     let own = value(&cluster, 0);
@@ -216,7 +216,7 @@ async fn detach_is_not_resent_after_a_disconnection() {
 
 #[tokio::test(start_paused = true)]
 async fn leftover_is_listed_and_is_removed_by_an_operator_or_a_holder() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (locker, ticket) = detached(&cluster).await;
     let leftover = value(&cluster, 2);
     let leave = || cluster.set_key(2, KEY, leftover.as_deref(), Some(HOUR));
@@ -235,7 +235,7 @@ async fn leftover_is_listed_and_is_removed_by_an_operator_or_a_holder() {
 
 #[tokio::test(start_paused = true)]
 async fn worker_that_slept_through_a_restart_resumes_a_later_ticket() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (client, worker) = process(&cluster).await;
     client.pause();
     restart(&cluster, 0);
@@ -249,7 +249,7 @@ async fn worker_that_slept_through_a_restart_resumes_a_later_ticket() {
 #[tokio::test(start_paused = true)]
 async fn tickets_work_before_clients_have_noticed_fleet_admit() {
     for nodes in [1, 3] {
-        let cluster = SimCluster::new(nodes);
+        let cluster = new_cluster(nodes);
         let (holder, worker) = (connect(&cluster).await, connect(&cluster).await);
         let guard = holder.acquire("x").await.unwrap();
         Locker::builder().sim(&cluster).prepare_admit().await.unwrap().apply().await.unwrap();
@@ -260,7 +260,7 @@ async fn tickets_work_before_clients_have_noticed_fleet_admit() {
 
 #[tokio::test(start_paused = true)]
 async fn ticket_survives_the_addition_of_the_mirror() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (locker, ticket) = detached(&cluster).await;
     cluster.set_eviction_policy(0, "volatile-lru");
     sleep(SECS(6)).await;
@@ -270,7 +270,7 @@ async fn ticket_survives_the_addition_of_the_mirror() {
 
 #[tokio::test(start_paused = true)]
 async fn ended_ticket_is_gone_after_one_round_trip() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (_, ticket) = detached(&cluster).await;
     (0..3).for_each(|node| restart(&cluster, node));
     let (client, worker) = process(&cluster).await;
@@ -298,7 +298,7 @@ async fn deposed_master_does_not_end_a_later_ticket() {
 #[tokio::test(start_paused = true)]
 async fn tickets_leave_no_pending_release_for_a_dead_node() {
     for fault in [SimCluster::crash, SimCluster::freeze] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let locker = Locker::builder().sim(&cluster).connect().await.unwrap();
         fault(&cluster, 2);
         sleep(SECS(15)).await;
@@ -313,7 +313,7 @@ async fn tickets_leave_no_pending_release_for_a_dead_node() {
 
 #[tokio::test(start_paused = true)]
 async fn listed_node_gets_the_release_when_it_returns() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     cluster.set_persistence(2, Persistence::Always);
     let (locker, ticket) = detached(&cluster).await;
     cluster.crash(2);
@@ -327,7 +327,7 @@ async fn listed_node_gets_the_release_when_it_returns() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_attempt_keeps_a_ticket_after_the_clocks_were_set_back() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let process = cluster.client();
     let cut_off = Locker::builder().sim_client(&process).wait(SECS(1)).connect().await.unwrap();
     (0..2).for_each(|node| process.set_link(node, LinkFaults::partitioned()));

@@ -5,13 +5,13 @@ use std::{error::Error, time::Duration};
 use futures::future::join_all;
 use quorumlock::{
     LockOptions, Locker, ResumeError,
-    sim::{LinkFaults, Persistence, SimCluster},
+    sim::{LinkFaults, Persistence},
     store::MemoryStore,
 };
 use tokio::time::sleep;
 
 use crate::{
-    fixture::connect,
+    fixture::{connect, new_cluster, seeded_cluster},
     support::timing::{MINUTE, SECOND},
 };
 
@@ -33,7 +33,7 @@ fn documentation_contains_the_tested_recipe() {
 async fn duplicate_message_is_skipped_while_the_job_runs() {
     let store = MemoryStore::new();
     let in_memory = async || Locker::builder().store(store.clone()).connect().await.unwrap();
-    let (one, three) = (SimCluster::new(1), SimCluster::new(3));
+    let (one, three) = (new_cluster(1), new_cluster(3));
     for (first, second) in [
         (in_memory().await, in_memory().await),
         (connect(&one).await, connect(&one).await),
@@ -54,7 +54,7 @@ async fn duplicate_message_is_skipped_while_the_job_runs() {
 
 #[tokio::test(start_paused = true)]
 async fn short_lived_enqueuer_works_after_a_restart() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     cluster.set_persistence(0, Persistence::Always);
     connect(&cluster).await.shutdown().await;
     cluster.crash(0);
@@ -71,7 +71,7 @@ async fn one_of_three_simultaneous_copies_runs() {
     for (nodes, seed) in [3, 5].into_iter().flat_map(|nodes| (0..8).map(move |seed| (nodes, seed)))
     {
         let (cluster, mut workers, mut queue) =
-            (SimCluster::with_seed(nodes, seed), Vec::new(), Vec::new());
+            (seeded_cluster(nodes, seed), Vec::new(), Vec::new());
         enqueue(&connect(&cluster).await, &mut queue).await.unwrap();
         for _ in 0..3 {
             let process = cluster.client();
@@ -86,7 +86,7 @@ async fn one_of_three_simultaneous_copies_runs() {
 
 #[tokio::test(start_paused = true)]
 async fn one_of_two_copies_runs_after_a_stall() {
-    let (cluster, mut queue) = (SimCluster::new(1), Vec::new());
+    let (cluster, mut queue) = (new_cluster(1), Vec::new());
     let (locker, other) = (connect(&cluster).await, connect(&cluster).await);
     enqueue(&locker, &mut queue).await.unwrap();
     cluster.freeze(0);
@@ -100,7 +100,7 @@ async fn one_of_two_copies_runs_after_a_stall() {
 
 #[tokio::test(start_paused = true)]
 async fn worker_that_waits_in_resume_repeats_the_job() {
-    let locker = connect(&SimCluster::new(1)).await;
+    let locker = connect(&new_cluster(1)).await;
     let mut queue = Vec::new();
     enqueue(&locker, &mut queue).await.unwrap();
 

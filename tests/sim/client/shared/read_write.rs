@@ -3,14 +3,14 @@
 use std::{pin::pin, time::Duration};
 
 use futures::future::join_all;
-use quorumlock::{AcquireError, LockOptions, sim::SimCluster};
+use quorumlock::{AcquireError, LockOptions};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
 
 use crate::{
-    fixture::{connect, left_behind, process, two_clients},
+    fixture::{connect, left_behind, new_cluster, process, two_clients},
     support::timing::MS,
 };
 
@@ -19,7 +19,7 @@ const TTL: Duration = Duration::from_secs(10);
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn neither_readers_nor_writers_starve() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let mut tasks = JoinSet::new();
     for task in 0..18 {
         let locker = connect(&cluster).await;

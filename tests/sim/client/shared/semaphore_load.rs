@@ -3,7 +3,7 @@
 use std::{pin::pin, time::Duration};
 
 use futures::future::join_all;
-use quorumlock::{LockGuard, LockOptions, Locker, sim::SimCluster};
+use quorumlock::{LockGuard, LockOptions, Locker};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::{
     task::JoinSet,
@@ -11,7 +11,7 @@ use tokio::{
 };
 
 use crate::{
-    fixture::{connect, left_behind, process, two_clients},
+    fixture::{connect, left_behind, new_cluster, process, two_clients},
     support::{seeds::short_or_long, timing::MS},
 };
 
@@ -35,7 +35,7 @@ async fn work(locker: Locker, slots: usize, seed: usize, end: Instant) -> (u32, 
 
 async fn assert_efficient(tasks: usize, slots: usize, length: Duration) {
     for processes in [1, 20] {
-        let cluster = SimCluster::new(1);
+        let cluster = new_cluster(1);
         let mut lockers = Vec::new();
         for _ in 0..processes {
             lockers.push(connect(&cluster).await);

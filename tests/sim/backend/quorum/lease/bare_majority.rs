@@ -1,16 +1,16 @@
 //! Locks that a minority of the nodes has refused.
 
-use quorumlock::sim::{LinkFaults, SimCluster};
+use quorumlock::sim::LinkFaults;
 use tokio::time::sleep;
 
 use crate::{
-    fixture::{KEY, connect, new_fleet, owner_on, process_with},
+    fixture::{KEY, connect, new_cluster, new_fleet, owner_on, process_with},
     support::timing::MS,
 };
 
 #[tokio::test(start_paused = true)]
 async fn lock_on_a_bare_majority_survives_a_restart_beside_a_standby() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (leader, standby) = (connect(&cluster).await, connect(&cluster).await);
     cluster.set_key(2, KEY, Some("another"), Some(MS(5)));
     let guard = leader.try_acquire("r").await.unwrap();
@@ -23,7 +23,7 @@ async fn lock_on_a_bare_majority_survives_a_restart_beside_a_standby() {
 
 #[tokio::test(start_paused = true)]
 async fn extend_repairs_a_node_that_refused_the_acquire() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (_, locker) = process_with(&cluster, new_fleet().without_renewal()).await;
     cluster.set_key(2, KEY, Some("another"), Some(MS(5)));
     let mut guard = locker.try_acquire("r").await.unwrap();
@@ -34,7 +34,7 @@ async fn extend_repairs_a_node_that_refused_the_acquire() {
 
 #[tokio::test(start_paused = true)]
 async fn late_refusal_does_not_end_a_lock_that_was_repaired_meanwhile() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (process, locker) = process_with(&cluster, new_fleet().ttl(MS(1_000))).await;
     let guard = locker.acquire("r").await.unwrap();
     // Node 1 restarts with the key and loses it shortly before its admission.

@@ -1,10 +1,11 @@
 //! `with_lock` and `lead`, the scoped methods of earlier releases.
 
 use super::*;
+use crate::fixture::new_cluster;
 
 #[tokio::test(start_paused = true)]
 async fn with_lock_cancels_work_on_loss() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = builder(&cluster.client()).connect().await.unwrap();
     at(&cluster, REQUESTED).await;
     let dropped = Arc::new(AtomicBool::new(false));
@@ -27,7 +28,7 @@ async fn with_lock_cancels_work_on_loss() {
 
 #[tokio::test(start_paused = true)]
 async fn with_lock_holds_until_completion_and_returns_the_value() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = builder(&cluster.client()).connect().await.unwrap();
     let working = locker.clone();
     let work = tokio::spawn(async move {
@@ -49,7 +50,7 @@ async fn with_lock_holds_until_completion_and_returns_the_value() {
 
 #[tokio::test(start_paused = true)]
 async fn with_lock_release_error_carries_the_value() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = builder(&cluster.client()).connect().await.unwrap();
     let options = LockOptions::new().without_renewal();
     let deleted = locker.with_lock("r", options, async |_| {
@@ -70,7 +71,7 @@ async fn with_lock_release_error_carries_the_value() {
 
 #[tokio::test(start_paused = true)]
 async fn work_that_is_ready_only_after_the_loss_does_not_count() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let client = cluster.client();
     let locker = builder(&client).connect().await.unwrap();
     let work = client.run(locker.with_lock("r", LockOptions::new(), async |_| {
@@ -89,7 +90,7 @@ async fn work_that_is_ready_only_after_the_loss_does_not_count() {
 
 #[tokio::test(start_paused = true)]
 async fn lead_returns_a_value_and_releases_the_lock() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = Locker::builder().new_fleet().sim(&cluster).connect().await.unwrap();
     let (mut terms, mut last) = (0, None);
     let ended = locker.lead("r", async |term: &mut FencedGuard| {
@@ -103,7 +104,7 @@ async fn lead_returns_a_value_and_releases_the_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn lead_cancels_its_term_on_loss_and_campaigns_again() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = builder(&cluster.client()).connect().await.unwrap();
     let mut terms = 0;
     let ended = locker.lead("r", async |_: &mut FencedGuard| {

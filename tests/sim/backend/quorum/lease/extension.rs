@@ -1,6 +1,7 @@
 //! The validity of locks that are only extended manually.
 
 use super::*;
+use crate::fixture::new_cluster;
 
 async fn hold_unrenewed(cluster: &SimCluster, client: &SimClient) -> (Locker, LockGuard) {
     hold_by(cluster, builder(client), LockOptions::new().without_renewal()).await
@@ -8,7 +9,7 @@ async fn hold_unrenewed(cluster: &SimCluster, client: &SimClient) -> (Locker, Lo
 
 #[tokio::test(start_paused = true)]
 async fn short_extension_does_not_reduce_the_validity() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (_locker, mut guard) = hold_unrenewed(&cluster, &cluster.client()).await;
     guard.extend(TTL / 3).await.unwrap();
     assert_eq!(cluster.now() + guard.remaining(), REQUESTED + VALIDITY);
@@ -17,7 +18,7 @@ async fn short_extension_does_not_reduce_the_validity() {
 // The keys outlast the validity by the drift allowance, so every node executes the extension.
 #[tokio::test(start_paused = true)]
 async fn extension_that_is_confirmed_after_expiry_does_not_revive_the_lock() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let client = cluster.client();
     let (_locker, mut guard) = hold_unrenewed(&cluster, &client).await;
     at(&cluster, REQUESTED + VALIDITY - MS(10)).await;
@@ -32,7 +33,7 @@ async fn extension_that_is_confirmed_after_expiry_does_not_revive_the_lock() {
 // The paused watchdog cannot end the lease before the caller reads the replies.
 #[tokio::test(start_paused = true)]
 async fn extension_that_is_polled_after_expiry_does_not_revive_the_lock() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let client = cluster.client();
     let (_locker, mut guard) = hold_unrenewed(&cluster, &client).await;
     at(&cluster, REQUESTED + VALIDITY - MS(10)).await;
@@ -49,7 +50,7 @@ async fn extension_that_is_polled_after_expiry_does_not_revive_the_lock() {
 #[tokio::test(start_paused = true)]
 async fn renewal_waits_for_another_node_if_a_vote_expires_before_its_confirmation() {
     for is_manual in [true, false] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let (client, _locker, mut guard) = hold(&cluster).await;
         client.set_link(2, LinkFaults::latency(2, 2));
         for requested in [1_000, 1_900, 2_060] {
@@ -73,7 +74,7 @@ async fn renewal_waits_for_another_node_if_a_vote_expires_before_its_confirmatio
 
 #[tokio::test(start_paused = true)]
 async fn detach_counts_a_vote_that_would_expire_while_another_node_is_silent() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let client = cluster.client();
     let (_locker, mut guard) = hold_unrenewed(&cluster, &client).await;
     client.set_link(2, LinkFaults::latency(2, 2));
@@ -87,7 +88,7 @@ async fn detach_counts_a_vote_that_would_expire_while_another_node_is_silent() {
 
 #[tokio::test(start_paused = true)]
 async fn extension_that_detects_a_loss_ends_the_validity() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (_locker, mut guard) = hold_unrenewed(&cluster, &cluster.client()).await;
     (0..2).for_each(|node| cluster.delete_key(node, KEY));
     assert!(guard.extend(TTL).await.unwrap_err().is_lost());
@@ -97,7 +98,7 @@ async fn extension_that_detects_a_loss_ends_the_validity() {
 #[tokio::test(start_paused = true)]
 async fn keys_outlast_the_validity_within_the_drift_allowance() {
     for is_extended in [false, true] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         (0..3).for_each(|node| cluster.set_clock_rate(node, 4_900));
         let client = cluster.client_with_clock(-4_900);
         let (_locker, mut guard) = hold_unrenewed(&cluster, &client).await;

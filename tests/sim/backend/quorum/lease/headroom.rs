@@ -3,6 +3,7 @@
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 
 use super::*;
+use crate::fixture::new_cluster;
 
 /// Takes locks for three TTLs. `max_in_flight` and the latency allow 200 renewals per second.
 async fn take_all(client: &SimClient) -> (Locker, Vec<LockGuard>) {
@@ -27,7 +28,7 @@ async fn take_all(client: &SimClient) -> (Locker, Vec<LockGuard>) {
 
 #[tokio::test(start_paused = true)]
 async fn full_client_loses_no_lock_on_a_node_at_half_speed() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let client = cluster.client();
     let (locker, guards) = take_all(&client).await;
     assert!(guards.len() > 80, "{}", guards.len());
@@ -47,7 +48,7 @@ async fn full_client_loses_no_lock_on_a_node_at_half_speed() {
 
 #[tokio::test(start_paused = true)]
 async fn guards_of_lost_locks_take_no_headroom() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let client = cluster.client();
     let (locker, _guards) = take_all(&client).await;
     partition(&client, 0);
@@ -59,7 +60,7 @@ async fn guards_of_lost_locks_take_no_headroom() {
 
 #[tokio::test(start_paused = true)]
 async fn throttled_waiters_stop_at_the_limit_and_continue_after_releases() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let client = cluster.client();
     (0..3).for_each(|node| client.set_link(node, LinkFaults::latency(40, 40)));
     let builder = builder(&client).max_in_flight(8).node_timeout(MS(400)).wait(TTL * 100);
@@ -78,7 +79,7 @@ async fn throttled_waiters_stop_at_the_limit_and_continue_after_releases() {
 
 #[tokio::test(start_paused = true)]
 async fn burst_of_releases_yields_to_backlogged_renewals() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let client = cluster.client();
     let (locker, mut guards) = take_all(&client).await;
     client.set_link(0, LinkFaults::latency(20, 20));
@@ -94,7 +95,7 @@ async fn burst_of_releases_yields_to_backlogged_renewals() {
 
 #[tokio::test(start_paused = true)]
 async fn waiters_for_headroom_report_the_load_and_block_no_exempt_call() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (locker, _guards) = take_all(&cluster.client()).await;
     let wait = async |index: u64| {
         let locker = locker.with_options(LockOptions::new().wait_timeout(MS(500 - index)));

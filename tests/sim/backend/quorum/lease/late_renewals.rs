@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use crate::fixture::new_cluster;
 use quorumlock::{
     Locker,
-    sim::{LinkFaults, Persistence, SimCluster},
+    sim::{LinkFaults, Persistence},
 };
 use tokio::time::{Instant, sleep_until};
 
 /// Node 2 misses the first renewal, so its vote expires at 9.9 s and the lock at 13.2 s. The second renewal, at 6.7 s,
 /// needs that node's reply, which arrives on a retired connection at `reply_ms`.
 async fn is_renewed_by_reply_at(reply_ms: u64) -> bool {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     cluster.set_persistence(2, Persistence::Always);
     let client = cluster.client();
     let builder = Locker::builder().sim_client(&client).new_fleet().trust_durability();

@@ -1,11 +1,12 @@
 //! How a holder detects that its lock is lost or at risk.
 
 use super::*;
+use crate::fixture::new_cluster;
 
 #[tokio::test(start_paused = true)]
 async fn release_is_sent_once_and_distinguishes_missing_from_taken() {
     for another in [None, Some("another")] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let options = LockOptions::new().without_renewal();
         let (_redlock, guard) = hold_by(&cluster, builder(&cluster.client()), options).await;
         for node in 0..3 {
@@ -29,7 +30,7 @@ async fn release_is_sent_once_and_distinguishes_missing_from_taken() {
 #[tokio::test(start_paused = true)]
 async fn frozen_majority_causes_loss_at_expiry() {
     for ppm in [0, 5_000, -5_000] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let client = cluster.client_with_clock(ppm);
         let (_redlock, guard) = hold_by(&cluster, builder(&client), LockOptions::new()).await;
         cluster.freeze(0);
@@ -54,7 +55,7 @@ async fn frozen_majority_causes_loss_at_expiry() {
 #[tokio::test(start_paused = true)]
 async fn renewal_detects_keys_missing_on_a_majority() {
     for another in [None, Some("another")] {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let (_, locker, guard) = hold(&cluster).await;
         for node in [0, 1] {
             cluster.delete_key(node, KEY);
@@ -104,7 +105,7 @@ async fn lost_by_a_flush(cluster: &SimCluster) -> (Locker, LockGuard, Locker) {
 // not be released early.
 #[tokio::test(start_paused = true)]
 async fn lost_lock_excludes_others_until_its_validity_ends() {
-    let cluster = SimCluster::new(5);
+    let cluster = new_cluster(5);
     let (locker, guard, other) = lost_by_a_flush(&cluster).await;
     let end = REQUESTED + VALIDITY;
     assert!(cluster.now() < end - MS(500), "long before the end: {:?}", cluster.now());
@@ -127,7 +128,7 @@ async fn lost_lock_excludes_others_until_its_validity_ends() {
 #[tokio::test(start_paused = true)]
 async fn releasing_a_lost_lock_frees_it_early() {
     for released in [true, false] {
-        let cluster = SimCluster::new(5);
+        let cluster = new_cluster(5);
         let (_redlock, guard, other) = lost_by_a_flush(&cluster).await;
         if released {
             assert!(guard.release().await.unwrap_err().is_lost());
@@ -145,7 +146,7 @@ async fn long_pause_loses_the_lock_and_recreates_no_key() {
     // Pause before the renewal, while its requests are in flight, and while its replies are.
     for paused_ms in [500, 1_099, 1_100, 1_101, 1_102, 1_103] {
         for yields in 0..3 {
-            let cluster = SimCluster::new(3);
+            let cluster = new_cluster(3);
             let (client, _redlock, guard) = hold(&cluster).await;
             at(&cluster, MS(paused_ms)).await;
             for _ in 0..yields {
@@ -182,7 +183,7 @@ async fn long_pause_loses_the_lock_and_recreates_no_key() {
 #[tokio::test(start_paused = true)]
 async fn pause_during_repair_recreates_no_key() {
     for yields in 0..8 {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let (client, _redlock, guard) = hold(&cluster).await;
         cluster.delete_key(0, KEY);
         at(&cluster, FIRST_RENEWAL + ROUND_TRIP).await;
@@ -204,7 +205,7 @@ async fn pause_during_repair_recreates_no_key() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_renewal_signals_risk_but_not_loss() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (client, _redlock, guard) = hold(&cluster).await;
     assert!(give_up_after(1, guard.at_risk()).await.is_none());
     at(&cluster, MS(1_050)).await;
@@ -229,7 +230,7 @@ async fn failed_renewal_signals_risk_but_not_loss() {
 
 #[tokio::test(start_paused = true)]
 async fn renewal_retries_accelerate_until_expiry() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (client, _redlock, guard) = hold(&cluster).await;
     partition(&client, 0);
     partition(&client, 1);
@@ -250,7 +251,7 @@ async fn renewal_retries_accelerate_until_expiry() {
 #[tokio::test(start_paused = true)]
 async fn renewal_survives_a_reconnect() {
     for ms in 1_099..1_104 {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         let (client, _redlock, guard) = hold(&cluster).await;
         at(&cluster, MS(ms)).await;
         (0..3).for_each(|node| client.reset_link(node));
@@ -264,7 +265,7 @@ async fn renewal_survives_a_reconnect() {
 // A reply only proves that the key lives for one TTL from its own request.
 #[tokio::test(start_paused = true)]
 async fn stale_reply_does_not_count_for_a_later_renewal() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     cluster.set_persistence(1, Persistence::Always);
     let client = cluster.client();
     // A renewal may still wait for a slow node when the next one is due.
@@ -305,7 +306,7 @@ async fn stale_reply_does_not_count_for_a_later_renewal() {
 
 #[tokio::test(start_paused = true)]
 async fn stale_timeout_does_not_fail_a_later_renewal() {
-    let cluster = SimCluster::new(5);
+    let cluster = new_cluster(5);
     let client = cluster.client();
     let builder = builder(&client).node_timeout(MS(400));
     let options = LockOptions::new().ttl(MS(1_000)).renew_every(MS(300));
@@ -327,7 +328,7 @@ async fn stale_timeout_does_not_fail_a_later_renewal() {
 
 #[tokio::test(start_paused = true)]
 async fn cancelling_the_loss_token_does_not_report_a_loss() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let locker = Locker::builder().sim(&cluster).new_fleet().connect().await.unwrap();
     let guard = locker.acquire("a").await.unwrap();
     guard.lost_token().cancel();

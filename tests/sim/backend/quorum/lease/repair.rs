@@ -1,10 +1,11 @@
 //! Renewals restore the key on nodes that lack it.
 
 use super::*;
+use crate::fixture::new_cluster;
 
 #[tokio::test(start_paused = true)]
 async fn renewal_repairs_missing_keys_and_preserves_foreign_keys() {
-    let cluster = SimCluster::new(5);
+    let cluster = new_cluster(5);
     let (_, _redlock, guard) = hold(&cluster).await;
     cluster.delete_key(0, KEY);
     cluster.delete_key(1, KEY);
@@ -25,7 +26,7 @@ async fn renewal_repairs_missing_keys_and_preserves_foreign_keys() {
 
 #[tokio::test(start_paused = true)]
 async fn repaired_node_counts_from_the_next_renewal() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (_, _redlock, guard) = hold(&cluster).await;
     cluster.delete_key(0, KEY);
     cluster.freeze(1);
@@ -41,7 +42,7 @@ async fn repaired_node_counts_from_the_next_renewal() {
 
 #[tokio::test(start_paused = true)]
 async fn node_down_at_acquisition_is_repaired_and_released() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = builder(&cluster.client()).connect().await.unwrap();
     cluster.freeze(2);
     at(&cluster, REQUESTED).await;
@@ -58,7 +59,7 @@ async fn node_down_at_acquisition_is_repaired_and_released() {
 // Without the repair, a node that refuses `try_acquire` needs no release.
 #[tokio::test(start_paused = true)]
 async fn node_that_refused_the_acquire_is_repaired_and_released() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = builder(&cluster.client()).connect().await.unwrap();
     cluster.set_key(2, KEY, Some("another"), Some(MS(5)));
     let guard = locker.try_acquire("r").await.unwrap();
@@ -73,7 +74,7 @@ async fn node_that_refused_the_acquire_is_repaired_and_released() {
 // of its data.
 #[tokio::test(start_paused = true)]
 async fn expired_vote_is_reacquired_instead_of_extended() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (client, _redlock, guard) = hold(&cluster).await;
     let (owner, whose) = (guard.owner_id().to_string(), cluster.keys(2).remove(KEY));
     partition(&client, 2);

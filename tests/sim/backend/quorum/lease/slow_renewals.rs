@@ -1,17 +1,19 @@
 //! Slow replies and stalls neither cost a lock nor hide its loss.
 
 use futures::future::join_all;
-use quorumlock::sim::{LinkFaults, SimCluster};
+use quorumlock::sim::LinkFaults;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    fixture::{KEY, impatient, new_fleet, process, process_with, set_round_trip, timed},
+    fixture::{
+        KEY, impatient, new_cluster, new_fleet, process, process_with, set_round_trip, timed,
+    },
     support::timing::MS,
 };
 
 #[tokio::test(start_paused = true)]
 async fn slow_renewal_counts_from_its_own_request() {
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let (process, locker) = process(&cluster).await;
     let mut guard = locker.acquire("r").await.unwrap();
     set_round_trip(&cluster, &process, 1_900);
@@ -28,7 +30,7 @@ async fn slow_renewal_counts_from_its_own_request() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_replies_cost_none_of_many_locks() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (process, locker) = process_with(&cluster, impatient().max_in_flight(16)).await;
     let guards =
         join_all((0..100).map(async |n| locker.acquire(&format!("r{n}")).await.unwrap())).await;
@@ -39,7 +41,7 @@ async fn slow_replies_cost_none_of_many_locks() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_reply_still_reveals_a_loss() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let (process, locker) = process_with(&cluster, impatient()).await;
     let guard = locker.acquire("r").await.unwrap();
     set_round_trip(&cluster, &process, 250);
@@ -50,7 +52,7 @@ async fn slow_reply_still_reveals_a_loss() {
 #[tokio::test(start_paused = true)]
 async fn renewal_on_a_replaced_connection_outlasts_a_slow_reconnect() {
     for batch_size in [1, 8] {
-        let cluster = SimCluster::new(1);
+        let cluster = new_cluster(1);
         cluster.send_together(batch_size);
         // The simulated handshake kills the old connection at once; a real one takes several round trips.
         cluster.allow_client_kill(0, false);
@@ -70,7 +72,7 @@ async fn renewal_on_a_replaced_connection_outlasts_a_slow_reconnect() {
 async fn lock_on_the_only_node_survives_any_stall_below_half_the_ttl() {
     for ttl in [2_000, 5_000, 10_000, 30_000] {
         for (phase, is_partition) in (0..20).flat_map(|phase| [(phase, false), (phase, true)]) {
-            let cluster = SimCluster::new(1);
+            let cluster = new_cluster(1);
             let (process, locker) = process_with(&cluster, new_fleet().ttl(MS(ttl))).await;
             let guard = locker.acquire("r").await.unwrap();
             sleep(MS(ttl * phase / 58)).await;

@@ -3,6 +3,7 @@
 use tokio::task::JoinHandle;
 
 use super::*;
+use crate::fixture::seeded_cluster;
 
 /// A holder, and a standby that has waited longer and so precedes it in every queue.
 struct Scene {
@@ -15,7 +16,7 @@ struct Scene {
 impl Scene {
     /// Returns `phase` sixths of a renewal interval after the grant.
     async fn start(phase: u32) -> Self {
-        let cluster = SimCluster::with_seed(3, phase.into());
+        let cluster = seeded_cluster(3, phase.into());
         let [holder, waiter] = [cluster.client(), cluster.client()];
         let locker = builder(&holder).connect().await.unwrap();
         let patient = builder(&waiter).wait(Duration::MAX).connect().await.unwrap();

@@ -3,6 +3,7 @@
 use quorumlock::{JobOutcome, sim::LinkFaults};
 
 use super::*;
+use crate::fixture::new_cluster;
 
 impl Job {
     pub(super) async fn operator(&self) -> Locker {
@@ -104,7 +105,7 @@ async fn late_write_of_a_paused_replica_does_not_allow_another_attempt() {
     for (policy, delay_ms) in
         (6..14).map(|step| (["noeviction", "volatile-lru"][step % 2], step / 2))
     {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         (0..3).for_each(|node| cluster.set_eviction_policy(node, policy));
         let job = Job {
             cluster,

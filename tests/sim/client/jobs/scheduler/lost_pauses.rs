@@ -4,7 +4,7 @@ use quorumlock::{JobError, LockOptions};
 use tokio::time::timeout;
 
 use super::*;
-use crate::logs::Logs;
+use crate::{fixture::new_cluster, logs::Logs};
 
 const PAUSE: &str = "quorumlock:pause:job";
 const TRIGGER: &str = "quorumlock:trigger:job";
@@ -12,7 +12,7 @@ const TRIGGER: &str = "quorumlock:trigger:job";
 /// Returns a job whose replica has read its pause, and an operator.
 async fn paused() -> (Job, Locker) {
     let job = Job {
-        cluster: SimCluster::new(1),
+        cluster: new_cluster(1),
         schedule: Schedule::every(SECS(100)),
         behaviour: |_| (SECS(30), Ok(())),
         starts: Arc::default(),
@@ -248,7 +248,7 @@ async fn request_that_finds_a_reopened_one_still_runs() {
 
 #[tokio::test(start_paused = true)]
 async fn request_after_a_loss_does_not_repeat_a_completed_occurrence() {
-    let job = Job { cluster: SimCluster::new(1), ..Job::new(Schedule::every(SECS(100))).await };
+    let job = Job { cluster: new_cluster(1), ..Job::new(Schedule::every(SECS(100))).await };
     job.until(3).await;
     let locker = job.replica(0).await.locker;
     job.until(105).await;

@@ -21,9 +21,16 @@ use quorumlock::{
     AcquireError, JobStatus, Locker, Schedule,
     sim::{SimClient, SimCluster},
 };
-use tokio::{task::JoinHandle, time::sleep};
+use tokio::{
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
 
-use crate::support::timing::SECS;
+use crate::{
+    fixture::{new_cluster, new_fleet, process_with, set_round_trip},
+    logs::Logs,
+    support::timing::{MS, SECS},
+};
 
 /// The Unix time at which a simulation starts.
 const START: u64 = 1_800_000_000;
@@ -46,7 +53,7 @@ struct Replica {
 
 impl Job {
     async fn new(schedule: Schedule) -> Self {
-        let cluster = SimCluster::new(3);
+        let cluster = new_cluster(3);
         // Starts the replicas between two occurrences.
         sleep(SECS(3)).await;
         Self { cluster, schedule, behaviour: |_| (SECS(1), Ok(())), starts: Arc::default() }
@@ -211,7 +218,7 @@ async fn history_survives_a_rolling_restart_during_a_long_run() {
 
 #[tokio::test(start_paused = true)]
 async fn runs_before_a_flush_do_not_count_as_skipped() {
-    let warnings = crate::logs::Logs::default();
+    let warnings = Logs::default();
     let _subscriber = warnings.capture_warnings();
     let job = Job::new(Schedule::every(SECS(100))).await;
     let replica = job.replica(0).await;
@@ -226,4 +233,19 @@ async fn runs_before_a_flush_do_not_count_as_skipped() {
     let mut skips = warnings.messages();
     skips.retain(|message| message.contains("skipped="));
     assert!(skips.len() == 1 && skips[0].ends_with("skipped=4"), "{skips:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_that_loses_its_lock_before_each_run_warns() {
+    let cluster = new_cluster(3);
+    let (process, locker) = process_with(&cluster, new_fleet().max_hold(MS(250))).await;
+    set_round_trip(&cluster, &process, 100);
+    let logs = Logs::default();
+    let _logging = logs.capture_warnings();
+
+    let never_runs = async |_: &_, _| -> Result<(), Infallible> { panic!("the job ran") };
+    let scheduler = locker.schedule("job", Schedule::every(SECS(10)), never_runs);
+    timeout(SECS(30), scheduler).await.unwrap_err();
+    let warnings = logs.take();
+    assert!(warnings.iter().any(|line| line.contains("reached max_hold")), "{warnings:?}");
 }

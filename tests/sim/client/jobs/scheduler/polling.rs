@@ -4,7 +4,7 @@ use futures::{StreamExt, future::join_all};
 use tokio::time::timeout;
 
 use super::*;
-use crate::fixture::connect_with;
+use crate::fixture::{connect_with, new_cluster};
 
 const JOBS: usize = 260;
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -36,7 +36,7 @@ async fn trace(cluster: &SimCluster, seconds: u64) -> String {
 
 #[tokio::test(start_paused = true)]
 async fn idle_jobs_share_their_requests_and_a_broken_key_delays_no_trigger() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let locker = connect_with(&cluster, Locker::builder()).await;
     let runs = schedule(&locker, JOBS).await;
     let lines = trace(&cluster, 10).await.lines().count();
@@ -53,7 +53,7 @@ async fn idle_jobs_share_their_requests_and_a_broken_key_delays_no_trigger() {
 
 #[tokio::test(start_paused = true)]
 async fn evicted_trigger_is_read_from_the_mirror() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     cluster.set_eviction_policy(0, "volatile-lru");
     let locker = connect_with(&cluster, Locker::builder()).await;
     let runs = schedule(&locker, 2).await;
@@ -66,7 +66,7 @@ async fn evicted_trigger_is_read_from_the_mirror() {
 #[tokio::test(start_paused = true)]
 async fn poll_prefers_the_newest_copy_and_needs_only_a_quorum() {
     const TRIGGER: &str = "quorumlock:trigger:job-0";
-    let cluster = SimCluster::new(3);
+    let cluster = new_cluster(3);
     let locker = connect_with(&cluster, Locker::builder()).await;
     let runs = schedule(&locker, 1).await;
     locker.trigger_job("job-0").await.unwrap();
@@ -81,7 +81,7 @@ async fn poll_prefers_the_newest_copy_and_needs_only_a_quorum() {
 
 #[tokio::test(start_paused = true)]
 async fn watchers_share_their_requests_until_the_last_one_leaves() {
-    let cluster = SimCluster::new(1);
+    let cluster = new_cluster(1);
     let locker = connect_with(&cluster, Locker::builder()).await;
     let _held = locker.acquire("lock-0").await.unwrap();
     let watch = |index| locker.watch_holder(&format!("lock-{index}"));

@@ -176,3 +176,17 @@ async fn member_that_moves_to_another_cluster_is_not_followed() {
     let error = locker.holder("r").await.unwrap_err();
     assert!(error.to_string().contains(REFUSAL), "{error}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_member_votes_once_another_is_refused() {
+    let (a, b) = (Etcds::start(1), Etcds::start(1));
+    let late = Mock::start(&b).await;
+    late.refuse("Range", 14, "unavailable");
+    let locker = lazy_client(&[a.urls().remove(0), late.url()], true);
+    let state = |index: usize| locker.nodes()[index].state.clone();
+    eventually("the first member to vote", LIMIT, || state(0) == NodeState::Voting);
+
+    late.pass("Range");
+    eventually("a refusal", LIMIT, || matches!(state(1), NodeState::Refused { .. }));
+    assert_ne!(state(0), NodeState::Voting);
+}

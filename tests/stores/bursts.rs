@@ -59,7 +59,8 @@ async fn sets_that_the_client_can_renew_do_not_start_over() {
 
 #[tokio::test(start_paused = true)]
 async fn free_permits_are_found_beside_busy_workers() {
-    let pool = Shape { writers: 10, batch: 1, commit: Duration::from_millis(30), declared: 10 };
+    // The workers' backlog exceeds the 3 s for which an attempt without a wait may queue.
+    let pool = Shape { writers: 2, batch: 1, commit: Duration::from_millis(150), declared: 2 };
     let (_store, locker) = Limited::connect(pool).await;
     let workers = join_all((0..50).map(async |worker| {
         for round in 0.. {

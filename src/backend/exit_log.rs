@@ -4,8 +4,6 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use tokio::runtime::Handle;
-
 use crate::{runtime::Mutex, types::blocking};
 
 #[derive(Debug)]
@@ -37,10 +35,6 @@ impl ExitLog {
 
         *state = None;
         drop(state);
-        // A runtime in a thread-local variable ends after those of the subscriber, which would panic.
-        if Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed()) {
-            return;
-        }
         tracing::warn!(
             "the runtime ended before all releases were confirmed, so locks may stay held until their \
              TTL expires; await `Locker::shutdown()` before the program exits, also after an error"

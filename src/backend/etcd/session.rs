@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    cluster::{ClusterIds, Conflict},
+    cluster::ClusterIds,
     endpoint::Endpoint,
     keys::Keys,
     lease::{Lease, LeasePool},
@@ -115,11 +115,7 @@ impl Session {
 
     /// Waits until one member is connected and the state of the others is known.
     pub(super) async fn connected(&self, limit: Duration) -> Result<(), ConnectError> {
-        let connected = wait_for_member(&self.nodes, limit).await;
-        if let Some(Conflict { node, reason }) = self.members.cluster_ids.conflict() {
-            return Err(ConnectError::Unfit { node, reason });
-        }
-        connected.map(|index| self.members.prefer(index))
+        wait_for_member(&self.nodes, limit).await.map(|index| self.members.prefer(index))
     }
 
     /// Keeps a client that connects lazily from locking before it has compared the clusters of the reachable members.

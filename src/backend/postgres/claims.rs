@@ -227,21 +227,8 @@ impl Claim {
 
     /// Releases the claim in the background, unless it is settled or already being released.
     pub(super) fn abandon(&self) {
-        if let Some(release) = self.take_release() {
-            self.claims.pool.connector.spawner.spawn(self.claims.exit_log.watch(release));
-        }
-    }
-
-    /// Like [`abandon`](Self::abandon), for a row that is most likely gone. An exit causes no warning.
-    pub(super) fn abandon_leftover(&self) {
-        if let Some(release) = self.take_release() {
-            self.claims.pool.connector.spawner.spawn(release);
-        }
-    }
-
-    fn take_release(&self) -> Option<impl Future<Output = ()> + use<>> {
         if !self.needs_release.swap(false, Ordering::Relaxed) {
-            return None;
+            return;
         }
 
         let claims = Arc::clone(&self.claims);
@@ -249,14 +236,15 @@ impl Claim {
         let release =
             claims.release_with_retries(&self.lock, owner, self.undo_until, Urgency::Background);
         claims.pending_releases.fetch_add(1, Ordering::Relaxed);
-        Some(async move {
+        let task = self.claims.exit_log.watch(async move {
             if timeout(RELEASE_TIMEOUT, release).await.is_err() {
                 let entry = claims.by_owner().remove(&owner);
                 let lock = entry.as_ref().map(|entry| &*entry.lock.0);
                 tracing::debug!(node = %claims.pool.name, lock, "deferred release timed out");
             }
             claims.pending_releases.fetch_sub(1, Ordering::Relaxed);
-        })
+        });
+        self.claims.pool.connector.spawner.spawn(task);
     }
 }
 

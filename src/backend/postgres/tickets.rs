@@ -172,10 +172,10 @@ impl Session {
             "gone" => {
                 // If a new generation invalidated the ticket, its row still blocks other clients. Free
                 // it in two steps: dropping `claim` returns the row to the ticket if an earlier attempt
-                // took it, and abandoning `detached` then releases it.
+                // took it, and dropping `detached` then releases it.
                 let detached = self.ticket_claim(lock, ticket.id);
                 drop(claim);
-                detached.abandon_leftover();
+                drop(detached);
                 Err(ResumeError::Gone)
             }
             _ => Err(unavailable(reply.unexpected()).into()),

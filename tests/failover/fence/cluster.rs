@@ -270,7 +270,8 @@ async fn calls_follow_the_slots_of_a_master_that_is_removed() {
 
     let keys = leaving.keys();
     let is_leaving = |name: &&String| keys.iter().any(|key| key == Fence::of(name).key());
-    let moved: Vec<&String> = names.iter().filter(is_leaving).collect();
+    let mut moved: Vec<&String> = names.iter().filter(is_leaving).collect();
+    let kept = moved.pop().unwrap();
     leaving.ok(&["FLUSHALL"]);
     target.command(&["CLUSTER", "BUMPEPOCH"]);
     moved.iter().for_each(|name| move_slot(&cluster, name, target));
@@ -284,9 +285,15 @@ async fn calls_follow_the_slots_of_a_master_that_is_removed() {
     let reconnections = connections_received(leaving) - before;
     assert!(used.len() > 20 && reconnections <= 1, "{reconnections}, with this test's own");
 
+    // The master's other slots do not depend on the client's first node.
+    other.freeze();
+    Fence::of(kept).claim(&redis, TOKEN).await.unwrap();
+    other.thaw();
+
     let id = leaving.command(&["CLUSTER", "MYID"]).into_text().unwrap();
     target.ok(&["CLUSTER", "FORGET", &id]);
     other.ok(&["CLUSTER", "FORGET", &id]);
+    leaving.ok(&["FLUSHALL"]);
     leaving.ok(&["CLUSTER", "RESET"]);
     for name in unused {
         Fence::of(name).claim(&redis, TOKEN).await.unwrap();

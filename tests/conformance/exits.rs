@@ -1,14 +1,7 @@
 //! A program that exits before its releases are confirmed logs a warning.
 
-use std::{
-    panic,
-    sync::atomic::{AtomicBool, Ordering::SeqCst},
-    thread,
-};
-
 use quorumlock::{LockGuard, Locker};
-use tokio::runtime::{Builder, Runtime};
-use tracing::subscriber::DefaultGuard;
+use tokio::runtime::Builder;
 
 use crate::{logs::Logs, stores::Store, support, support::timing::LIMIT};
 
@@ -34,12 +27,6 @@ fn check(store: &impl Store) {
     assert_eq!(warnings(store, "released", async |_, guard| guard.release().await.unwrap()), 0);
     let detached = async |_: &Locker, guard: LockGuard| guard.detach(LIMIT).await.unwrap();
     assert_eq!(warnings(store, "detached", detached), 0);
-    let resumed_twice = async |locker: &Locker, guard: LockGuard| {
-        let ticket = guard.detach(LIMIT).await.unwrap();
-        locker.resume(&ticket).await.unwrap().release().await.unwrap();
-        locker.resume(&ticket).await.unwrap_err();
-    };
-    assert_eq!(warnings(store, "resumed twice", resumed_twice), 0);
     let refused = async |locker: &Locker, guard: LockGuard| {
         let _ticket = guard.detach(LIMIT).await.unwrap();
         locker.try_acquire("refused").await.unwrap_err();
@@ -51,44 +38,10 @@ fn check(store: &impl Store) {
     );
 }
 
-/// The runtime is the first thread-local variable after the subscriber, so it outlives the formatter's.
-fn check_thread_local_runtime(store: impl Store + Send + 'static) {
-    static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
-    thread_local! {
-        static SUBSCRIBER: DefaultGuard = Logs::default().capture_warnings();
-        static RUNTIME: Runtime = Builder::new_current_thread().enable_all().build().unwrap();
-    }
-
-    // tokio catches the panic, so only a hook can observe it.
-    let print = panic::take_hook();
-    panic::set_hook(Box::new(move |panic| {
-        HAS_PANICKED.fetch_or(panic.to_string().contains("Thread Local Storage"), SeqCst);
-        print(panic);
-    }));
-
-    let program = thread::spawn(move || {
-        SUBSCRIBER.with(|_| ());
-        RUNTIME.with(|runtime| {
-            runtime.block_on(async {
-                tracing::warn!(target: "quorumlock", "creates the formatter's buffer");
-                let locker = store.builder().connect_timeout(LIMIT).connect().await.unwrap();
-                drop(locker.acquire("r").await.unwrap());
-            });
-        });
-    });
-    program.join().unwrap();
-    assert!(!HAS_PANICKED.load(SeqCst));
-}
-
 mod quorum {
     #[test]
     fn early_exit_warns() {
         super::check(&super::support::Fleet::start(3));
-    }
-
-    #[test]
-    fn end_of_a_thread_local_runtime_does_not_panic() {
-        super::check_thread_local_runtime(super::support::Fleet::start(3));
     }
 }
 

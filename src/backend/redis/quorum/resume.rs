@@ -174,12 +174,11 @@ impl Quorum {
         }
     }
 
-    /// Releases a detached lock that no quorum has any more: on the nodes that its ticket lists, and on
-    /// the others that reply.
+    /// Releases a detached lock on the nodes that its ticket lists, and on the others that reply.
     ///
     /// A node that stays down therefore gets no release for the tickets that were issued without it.
     pub(crate) fn end_ticket(&self, key: &Key, id: TicketId, lineages: &[Option<u64>]) {
-        self.release_detached(key, id, ReleaseKind::Leftover, |index| {
+        self.release_detached(key, id, ReleaseKind::Background, |index| {
             let is_listed = matches!(lineages.get(index), Some(Some(_)));
             is_listed || self.drivers.get(index).is_some_and(NodeDriver::is_responsive)
         });

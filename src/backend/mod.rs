@@ -13,6 +13,7 @@ pub(crate) mod slot_turns;
 mod abandoned;
 mod relogin;
 pub(crate) mod headroom;
+mod throttle;
 pub(crate) mod exit_log;
 pub(crate) mod outage_log;
 pub(crate) mod certificate_advice;

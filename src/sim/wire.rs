@@ -51,8 +51,20 @@ pub(super) type Holder = Option<(String, Duration)>;
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "deliveries are few and short-lived")]
 pub(super) enum Delivery {
-    ToServer { connection: u64, request: Request, number: u64 },
-    ToClient { connection: u64, reply: Reply, number: u64 },
+    ToServer {
+        connection: u64,
+        request: Request,
+        number: u64,
+    },
+    ToClient {
+        connection: u64,
+        reply: Reply,
+        number: u64,
+    },
+    /// A server of limited speed has finished a command.
+    Processed {
+        node: usize,
+    },
 }
 
 /// A request that is awaiting its reply.
@@ -73,7 +85,7 @@ pub(super) struct Connection {
     pub(super) node: usize,
     /// Whether the server has accepted the connection and not closed it.
     pub(super) open_at_server: bool,
-    /// Requests buffered while the server is frozen.
+    /// Requests buffered while the server is frozen or busy.
     pub(super) unread: VecDeque<(u64, Request)>,
     /// The client's pending requests, in send order.
     pub(super) pending: VecDeque<(u64, PendingReply)>,

@@ -37,6 +37,7 @@ pub mod admit;
 pub mod own_releases;
 pub mod headroom;
 pub mod bursts;
+pub mod load;
 pub mod conformance;
 pub mod sim_world;
 pub mod interleave;

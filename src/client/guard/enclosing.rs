@@ -50,7 +50,7 @@ impl Drop for Scope {
     }
 }
 
-pub(super) fn is_empty() -> bool {
+pub(in crate::client) fn is_empty() -> bool {
     with_enclosing(|enclosing| enclosing.len()) == 0
 }
 

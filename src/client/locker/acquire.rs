@@ -6,6 +6,7 @@ use futures::FutureExt;
 use tracing::Instrument;
 
 use super::{Locker, check_runtime};
+use crate::client::guard::enclosing;
 use crate::{
     backend::{
         interface::{Grant, Pending},
@@ -19,7 +20,7 @@ use crate::{
     },
     types::{
         AcquireError, Defaults, LockOptions, LockParams, OptionsError, RawKeyError, check_name,
-        options::AtLimit,
+        options::AtLimit, options::Precedence,
     },
 };
 
@@ -62,6 +63,12 @@ impl Locker {
     /// Returns a handle for an election or a job, which may exceed the limit on held locks.
     pub(in crate::client) fn with_reserve(&self) -> Self {
         let defaults = Defaults { at_limit: AtLimit::UseReserve, ..self.context.defaults };
+        self.with_context(defaults, self.context.subject.clone())
+    }
+
+    /// Returns a handle whose acquisitions pass other callers in an overload.
+    pub(in crate::client) fn with_precedence(&self) -> Self {
+        let defaults = Defaults { precedence: Precedence::High, ..self.context.defaults };
         self.with_context(defaults, self.context.subject.clone())
     }
 
@@ -243,6 +250,15 @@ impl Locker {
         params: &LockParams,
     ) -> Result<G, AcquireError> {
         check_name(name)?;
+        // A nested call blocks its enclosing lock for as long as it waits.
+        let nested;
+        let params = if enclosing::is_empty() || params.wait.is_zero() {
+            params
+        } else {
+            nested = Box::new(LockParams { precedence: Precedence::High, ..*params });
+            &nested
+        };
+
         if self.context.defaults.at_limit == AtLimit::UseReserve && params.needs_headroom() {
             // Boxed to keep the futures of other acquisitions small.
             return Box::pin(self.acquire_with_reserve(name, params)).await;

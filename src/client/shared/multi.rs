@@ -18,7 +18,7 @@ use crate::{
     },
     types::{
         AcquireError, FailedAttempt, FencingToken, LockParams, ReleaseError, check_name,
-        options::check_count,
+        options::{Precedence, check_count},
     },
 };
 
@@ -336,7 +336,12 @@ impl Locker {
             return Vec::new();
         }
 
-        let params = LockParams { wait: Duration::ZERO, ignores_load: true, ..defaults };
+        let params = LockParams {
+            wait: Duration::ZERO,
+            ignores_load: true,
+            precedence: Precedence::Step,
+            ..defaults
+        };
         let mut attempts = Vec::new();
         for name in names.iter().take(shares.len()) {
             attempts.push(self.acquire_with_params::<G>(name, &params));

@@ -13,7 +13,10 @@ use crate::{
         interface::{Backend, Grant, Occupancy},
         slot_turns::SlotTurns,
     },
-    types::{AcquireError, LockParams, OptionsError, options::check_count, resource::check_stem},
+    types::{
+        AcquireError, LockParams, OptionsError, options::Precedence, options::check_count,
+        resource::check_stem,
+    },
 };
 
 const MAX_SLOTS: usize = 512;
@@ -34,7 +37,7 @@ impl Slots {
     ) -> Result<Self, OptionsError> {
         check_count("the number of permits", count, MAX_SLOTS)?;
         check_stem(name, format!("#{count}").len())?;
-        let params = LockParams { wait: Duration::ZERO, ..params };
+        let params = LockParams { wait: Duration::ZERO, precedence: Precedence::Normal, ..params };
         Ok(Self { name: name.to_owned(), count, params })
     }
 
@@ -61,7 +64,7 @@ impl Slots {
         slot: usize,
         wait: Duration,
     ) -> Result<Grant, AcquireError> {
-        let params = LockParams { wait, ..self.params };
+        let params = LockParams { wait, precedence: Precedence::Step, ..self.params };
         backend.acquire(&self.lock_name(slot), &params, false).await
     }
 

@@ -181,6 +181,17 @@ pub(crate) struct Defaults {
     pub(crate) fence_idle_ttl: Option<Duration>,
     pub(crate) release_in_background: bool,
     pub(crate) at_limit: AtLimit,
+    pub(crate) precedence: Precedence,
+}
+
+/// How an acquisition ranks among the client's others in an overload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Precedence {
+    Normal,
+    /// For elections, scheduled jobs and nested locks.
+    High,
+    /// For a recipe's attempt that waits for no holder. Unlike `try_acquire`, it may queue in the client.
+    Step,
 }
 
 /// What an acquisition does while the client's renewals leave no room for another lock.
@@ -207,6 +218,7 @@ impl Default for Defaults {
             fence_idle_ttl: None,
             release_in_background: false,
             at_limit: AtLimit::Wait,
+            precedence: Precedence::Normal,
         }
     }
 }
@@ -220,6 +232,7 @@ pub(crate) struct LockParams {
     pub(crate) may_queue: bool,
     /// Whether the lock is taken even if renewals leave no room for it.
     pub(crate) ignores_load: bool,
+    pub(crate) precedence: Precedence,
     pub(crate) node_timeout: Duration,
     pub(crate) drift: ClockDrift,
     /// `None` disables renewal.
@@ -310,6 +323,7 @@ impl Defaults {
             may_queue: true,
             // A lock that needs renewal is only taken if the client has the capacity for that.
             ignores_load: false,
+            precedence: self.precedence,
             node_timeout,
             drift,
             renew_every,

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::StreamExt;
 
 use super::RedisBackend;
 use crate::{
-    backend::interface::RecordKind,
+    backend::{interface::RecordKind, throttle::Kind},
     types::{AcquireError, Answer, NodeOutcome},
 };
 
@@ -19,17 +19,18 @@ impl RedisBackend {
     ) -> Result<Option<Duration>, AcquireError> {
         let started = self.quorum.clock.now();
         let key = self.key(RecordKind::Completion, key);
-        let drivers = self.quorum.drivers.iter();
-        let replies =
-            join_all(drivers.map(|driver| driver.read(key.clone(), self.node_timeout))).await;
+        let nodes = self.quorum.drivers.len();
+        let mut reads = self.quorum.read(Kind::Lookup, &key, 0..nodes, self.node_timeout).await?;
 
         let mut longest = None;
-        let mut outcomes = Vec::new();
-        for reply in replies {
+        let mut outcomes = vec![NodeOutcome::Pending; nodes];
+        while let Some((index, reply)) = reads.next().await {
             if let Ok(Some((_, ttl))) = reply {
                 longest = longest.max(Some(ttl));
             }
-            outcomes.push(NodeOutcome::from(reply.map(|_| Answer::Done)));
+            if let Some(outcome) = outcomes.get_mut(index) {
+                *outcome = reply.map(|_| Answer::Done).into();
+            }
         }
 
         // One copy proves that the job completed. To report that it did not, a quorum must have replied.

@@ -2,10 +2,11 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures::{FutureExt, StreamExt, future::join_all, stream::FuturesUnordered};
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use tokio::time::timeout_at;
 
 use crate::{
+    backend::throttle::Kind,
     backend::{
         interface::PolledLock,
         redis::{
@@ -110,13 +111,9 @@ pub(crate) async fn holder(
     key: &Key,
     node_timeout: Duration,
 ) -> Result<Option<Holder>, AcquireError> {
-    let mut reads = FuturesUnordered::new();
-    for (index, driver) in quorum.drivers.iter().enumerate() {
-        reads.push(driver.read(key.clone(), node_timeout).map(move |reply| (index, reply)));
-    }
-
     let started = quorum.clock.now();
     let nodes = quorum.drivers.len();
+    let mut reads = quorum.read(Kind::Lookup, key, 0..nodes, node_timeout).await?;
     let mut responses = Vec::new();
     // The outcomes are only for the error.
     let mut outcomes = vec![NodeOutcome::Pending; nodes];
@@ -145,9 +142,11 @@ pub(crate) async fn holder(
 }
 
 pub(super) async fn stored_owners(quorum: &Quorum, key: Key, limit: Duration) -> Vec<String> {
-    let reads = quorum.drivers.iter().map(|driver| driver.read(key.clone(), limit));
     let mut owners = Vec::new();
-    for reply in join_all(reads).await {
+    let Ok(mut reads) = quorum.read(Kind::Step, &key, 0..quorum.drivers.len(), limit).await else {
+        return owners;
+    };
+    while let Some((_, reply)) = reads.next().await {
         if let Ok(Some((value, _))) = reply {
             owners.push(value);
         }

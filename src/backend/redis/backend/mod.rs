@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use futures::future::{BoxFuture, join_all, try_join_all};
+use futures::future::{BoxFuture, join, join_all, try_join_all};
 use tokio::task::{AbortHandle, JoinHandle};
 
 use self::{
@@ -54,6 +54,7 @@ use crate::{
         AcquireError, Answer, ConnectError, Diagnosis, FailedAttempt, FencingToken, Holder, Key,
         LockParams, NodeFailure, NodeOutcome, NodeReports, OptionsError, OwnerId, REVOKED,
         RawKeyError, Record, RecordCopying, Resource, ResumeError, Ticket, millis,
+        options::Precedence,
     },
 };
 
@@ -134,11 +135,11 @@ impl RedisBackend {
 
         let quorum = Quorum::new(
             drivers,
-            *clock,
-            random.clone(),
+            environment,
             registry,
             legacy_yield,
             max_in_flight,
+            node_timeout,
             watchdog.headroom(),
         );
         let backend = Arc::new(Self {
@@ -204,8 +205,13 @@ impl RedisBackend {
 
     /// Returns the parameters for a lease, shared with the previous lease if they are equal.
     fn shared(&self, params: &LockParams) -> Arc<LockParams> {
-        let params =
-            LockParams { wait: Duration::ZERO, may_queue: true, ignores_load: false, ..*params };
+        let params = LockParams {
+            wait: Duration::ZERO,
+            may_queue: true,
+            ignores_load: false,
+            precedence: Precedence::Normal,
+            ..*params
+        };
         let mut last = self.last_params.lock();
         if **last != params {
             *last = Arc::new(params);
@@ -346,7 +352,7 @@ impl Locks for RedisBackend {
     }
 
     fn max_fan_out(&self) -> usize {
-        self.quorum.share()
+        self.quorum.max_fan_out
     }
 
     fn requested_at(&self, owner: &str) -> Option<u64> {
@@ -483,7 +489,9 @@ impl Administration for RedisBackend {
                 self.quorum.acquiring.release_all(drivers);
             });
 
-            let pending = join_all(drivers.iter().map(NodeDriver::shut_down)).await;
+            // The queued callers proceed once the drivers have been told to fail their requests.
+            let drained = join_all(drivers.iter().map(NodeDriver::shut_down));
+            let (pending, ()) = join(drained, async { self.quorum.throttle.close() }).await;
             let tasks = mem::take(&mut *self.tasks.lock());
             join_all(tasks).await;
             self.admins.iter().for_each(|node| node.disconnect());

@@ -7,10 +7,12 @@ use crate::{
         interface::Occupancy,
         redis::{
             protocol::Operation,
-            quorum::{Quorum, round::Round},
+            quorum::{Quorum, acquire::STEP_WAIT, reads::LONGEST_READ_TIMEOUT, round::Round},
             safety::tally::Tally,
         },
+        throttle::{Cost, Kind},
     },
+    runtime::due_after,
     types::{AcquireError, Answer, Key, NodeFailure, NodeOutcome, blocking, quorum},
 };
 
@@ -26,11 +28,20 @@ impl Quorum {
         limit: Duration,
     ) -> Result<Vec<Occupancy>, AcquireError> {
         let started = self.clock.now();
-        let mut round = Round::start(vec![NodeOutcome::Pending; self.drivers.len()], |reply_to| {
-            if let Some(driver) = self.drivers.get(reply_to.index()) {
-                driver.execute(Operation::Exists { keys: keys.into() }, limit, reply_to);
-            }
-        });
+        let Some(first_key) = keys.first() else { return Ok(Vec::new()) };
+        let cost = Cost::read(keys.iter().map(|key| key.as_str().len()).sum());
+        let end = due_after(STEP_WAIT);
+        let slot = self.throttle.admit(Kind::Lookup, first_key, cost, Duration::ZERO, end).await;
+        let slot = slot.ok_or_else(|| self.overloaded(first_key, started))?;
+        let limit = slot.timeout(limit, LONGEST_READ_TIMEOUT);
+
+        let mut round =
+            Round::start(vec![NodeOutcome::Pending; self.drivers.len()], move |reply_to| {
+                if let Some(driver) = self.drivers.get(reply_to.index()) {
+                    let share = Some(slot.share(reply_to.index()));
+                    driver.execute(Operation::Exists { keys: keys.into() }, limit, reply_to, share);
+                }
+            });
 
         // Wait until every lock's state is known, or all nodes have replied.
         let is_final = |outcomes: &[NodeOutcome]| {

@@ -41,8 +41,8 @@ impl RedisBackend {
         // The attempt never queues, so it needs no queue position.
         let since = 0;
 
-        let _permit = self.quorum.ticket_permit(key).await;
-        match attempt(&self.quorum, key, is_fenced, params, since, mode).await {
+        let slot = self.quorum.ticket_slot(key).await;
+        match attempt(&self.quorum, key, is_fenced, params, since, mode, slot).await {
             Ok(mut granted) => {
                 // The claim tracks the keys that this attempt has taken over. Releasing it would undo the
                 // takeover and restore the detached lock. `keep` disables that, because the ticket is used up.

@@ -19,16 +19,19 @@ use super::{
     attempt::{Granted, Mode, attempt},
     queue::Wait,
     retry::next_timeout,
-    throttle::Pool,
 };
 use crate::{
     backend::{
         headroom,
         redis::driver::NodeDriver,
-        status::{NodeState, NodeStatus},
+        status::NodeState,
+        throttle::{Cost, Kind, Slot},
     },
     runtime::{Backoff, Moment, due_after},
-    types::{AcquireError, FailedAttempt, Key, LockParams, NodeFailure, NodeOutcome, blocking},
+    types::{
+        AcquireError, FailedAttempt, Key, LockParams, NodeFailure, NodeOutcome, blocking,
+        options::Precedence,
+    },
 };
 
 /// The backoff between failed attempts. Waiting for a held lock happens within one attempt.
@@ -38,6 +41,10 @@ const RETRY: Backoff =
 /// The backoff between polls of a held raw key. With jitter, polls are at most 75 ms apart.
 const RAW_POLL: Backoff =
     Backoff { first: Duration::from_millis(20), cap: Duration::from_millis(50) };
+
+/// How long a recipe's step waits for a slot. The recipe then repeats it or fails. This exceeds the
+/// time after which the throttle lets other callers pass.
+pub(crate) const STEP_WAIT: Duration = Duration::from_secs(3);
 
 /// Acquires a lock, waiting up to `params.wait`.
 ///
@@ -62,7 +69,7 @@ pub(crate) async fn acquire(
     loop {
         // Only a limited number of this client's tasks wait on the nodes for one lock. The others wait
         // here for a turn.
-        let queue_entry = quorum.throttle.waiters.enter(key);
+        let queue_entry = quorum.waiters.enter(key);
         let turn = if params.may_queue {
             // Protocol v1 waiters do not queue, so they may need a head start after this client's release.
             quorum.legacy_yield.wait(key).await;
@@ -124,11 +131,17 @@ async fn repeat(acquisition: &Acquisition<'_>) -> Result<Granted, AcquireError> 
             quorum.cooldowns.wait(key, is_new_waiter, end).await;
         }
 
-        // 1. Wait for a permit, which limits this client's concurrent requests. It is `None` if `end`
-        //    comes first.
-        let pool = if is_polling { Pool::Polls } else { Pool::FirstRequests };
-        let mut permit = quorum.permit(key, pool, end).await;
-        if permit.is_none() && is_polling {
+        // 1. Wait for a slot, which limits this client's requests. It is `None` if `end` comes first.
+        let cost = Cost::attempt(key.as_str());
+        let slot = if is_polling {
+            quorum.throttle.admit(Kind::Poll, key, cost, Duration::ZERO, end).await
+        } else {
+            quorum
+                .throttle
+                .admit(Kind::of(params), key, cost, params.wait.saturating_sub(left), end)
+                .await
+        };
+        if slot.is_none() && is_polling {
             // The lock was held at the last attempt, so report contention rather than an overload.
             return Err(quorum.closed().unwrap_or_else(|| locally_contended(quorum, key, called)));
         }
@@ -137,8 +150,14 @@ async fn repeat(acquisition: &Acquisition<'_>) -> Result<Granted, AcquireError> 
         quorum.headroom.check(params).map_err(|cause| refused(quorum, cause, called))?;
 
         // 2. Make an attempt.
-        let wait = Wait { end, node_timeout, permit: &mut permit };
-        let mut error = match attempt_unless_overloaded(acquisition, wait, left).await {
+        let result = match slot {
+            Some(slot) => {
+                let node_timeout = slot.timeout(node_timeout, params.longest_node_timeout());
+                attempt_once(acquisition, Wait { end, node_timeout }, slot).await
+            }
+            None => Err(quorum.overloaded(key, called)),
+        };
+        let mut error = match result {
             Ok(granted) => {
                 if attempts > 1 {
                     tracing::debug!(lock = key.as_str(), attempts, "acquired after retries");
@@ -165,72 +184,39 @@ async fn repeat(acquisition: &Acquisition<'_>) -> Result<Granted, AcquireError> 
 
         // 4. Back off.
         is_polling = quorum.has_raw_keys() && error.is_contended();
-        if is_polling {
-            // Return the permit first, so that polling does not delay the acquisition of other locks.
-            drop(permit);
-            sleep(RAW_POLL.random_delay(attempts, &quorum.random).min(left)).await;
-        } else {
-            // Keeping the permit during the sleep limits the rate of retries in an overload.
-            sleep(RETRY.random_delay(attempts, &quorum.random).min(left)).await;
-            drop(permit);
-        }
+        let backoff = if is_polling { RAW_POLL } else { RETRY };
+        sleep(backoff.random_delay(attempts, &quorum.random).min(left)).await;
 
         // 5. If the attempt failed because nodes refuse writes, wait for them to recover.
         wait_until_writable(quorum, key, &error, end).await;
     }
 }
 
-/// Makes one attempt of an acquisition whose wait has the time `left`.
-///
-/// Reports an overload instead if `wait` has no permit, or if an attempt is futile because the nodes are busy
-/// and too few of them vote.
-async fn attempt_unless_overloaded<'q>(
-    acquisition: &Acquisition<'q>,
-    wait: Wait<'_, 'q>,
-    left: Duration,
-) -> Result<Granted, AcquireError> {
-    let Acquisition { quorum, key, is_fenced, params, called, since } = *acquisition;
-    if wait.permit.is_none() || quorum.is_futile() {
-        return Err(quorum.closed().unwrap_or_else(|| overloaded(quorum, key, called)));
-    }
-    if params.may_queue {
-        return attempt_as_waiter(quorum, key, is_fenced, params, since, wait).await;
-    }
-
-    // This caller waits for an outage to end, but not for a holder.
-    let once = without_wait(params, wait.node_timeout.min(left));
-    Box::pin(try_acquire(quorum, key, is_fenced, &once, since)).await
-}
-
-/// Returns one attempt of a caller that waits for the holder. It queues on the nodes for the rest of the
-/// wait, or polls a raw key once.
+/// Returns one attempt. It queues on the nodes for the rest of the wait, unless its caller only waits
+/// for an outage to end, or polls a raw key.
 ///
 /// The large future is boxed, so that tasks in the local queue stay small.
-fn attempt_as_waiter<'a, 'q>(
-    quorum: &'q Arc<Quorum>,
-    key: &'a Key,
-    is_fenced: bool,
-    params: &'a LockParams,
-    since: u64,
-    wait: Wait<'a, 'q>,
+fn attempt_once<'a>(
+    acquisition: &Acquisition<'a>,
+    wait: Wait,
+    slot: Slot,
 ) -> BoxFuture<'a, Result<Granted, AcquireError>> {
-    let must_poll = quorum.has_raw_keys();
-    if must_poll {
-        let min_timeout = wait.node_timeout.min(wait.end.saturating_duration_since(Instant::now()));
-        return Box::pin(poll(quorum, key, is_fenced, params, since, min_timeout));
+    let Acquisition { quorum, key, is_fenced, params, since, .. } = *acquisition;
+    let left = wait.end.saturating_duration_since(Instant::now());
+    if params.may_queue && !quorum.has_raw_keys() {
+        let mode = if left.is_zero() { Mode::Once } else { Mode::Wait(wait) };
+        return Box::pin(attempt(quorum, key, is_fenced, params, since, mode, Some(slot)));
     }
 
-    let mode = if Instant::now() < wait.end { Mode::Wait(wait) } else { Mode::Once };
-    Box::pin(attempt(quorum, key, is_fenced, params, since, mode))
-}
-
-/// Returns the parameters of a single attempt. `min_timeout` replaces the configured node timeout if it is longer.
-fn without_wait(params: &LockParams, min_timeout: Duration) -> LockParams {
-    LockParams {
-        wait: Duration::ZERO,
-        node_timeout: min_timeout.max(params.node_timeout),
+    let once = LockParams {
+        // An attempt without a wait breaks ties. A poll is repeated instead.
+        wait: if params.may_queue { params.wait } else { Duration::ZERO },
+        node_timeout: wait.node_timeout.min(left).max(params.node_timeout),
         ..*params
-    }
+    };
+    Box::pin(
+        async move { attempt(quorum, key, is_fenced, &once, since, Mode::Once, Some(slot)).await },
+    )
 }
 
 /// Whether another attempt may follow. A caller that may not queue only retries during an outage.
@@ -289,20 +275,7 @@ fn state_of(driver: &NodeDriver) -> NodeState {
     driver.view().status().state
 }
 
-/// Makes one attempt for a waiter on a raw key. `min_timeout` replaces the configured node timeout if it is longer.
-async fn poll(
-    quorum: &Arc<Quorum>,
-    key: &Key,
-    is_fenced: bool,
-    params: &LockParams,
-    since: u64,
-    min_timeout: Duration,
-) -> Result<Granted, AcquireError> {
-    let patient = LockParams { node_timeout: min_timeout.max(params.node_timeout), ..*params };
-    attempt(quorum, key, is_fenced, &patient, since, Mode::Once).await
-}
-
-/// Makes a single attempt.
+/// Makes a single attempt. Only a recipe's step waits for a slot.
 async fn try_acquire(
     quorum: &Arc<Quorum>,
     key: &Key,
@@ -310,13 +283,28 @@ async fn try_acquire(
     params: &LockParams,
     since: u64,
 ) -> Result<Granted, AcquireError> {
-    let queue_entry = quorum.throttle.tries.enter(key);
+    let called = quorum.clock.now();
+    let is_step = params.precedence == Precedence::Step;
+    let mut slot = None;
+    if is_step {
+        let cost = Cost::attempt(key.as_str());
+        let end = due_after(STEP_WAIT);
+        slot = quorum.throttle.admit(Kind::of(params), key, cost, Duration::ZERO, end).await;
+    }
+
+    let queue_entry = quorum.tries.enter(key);
     let result = if let Err(cause) = quorum.headroom.check(params) {
-        Err(refused(quorum, cause, quorum.clock.now()))
+        Err(refused(quorum, cause, called))
+    } else if is_step && slot.is_none() {
+        Err(quorum.overloaded(key, called))
     } else if let Some(_turn) = queue_entry.try_turn() {
-        attempt(quorum, key, is_fenced, params, since, Mode::Once).await
+        let mut params = *params;
+        if let Some(slot) = &slot {
+            params.node_timeout = slot.timeout(params.node_timeout, params.longest_node_timeout());
+        }
+        attempt(quorum, key, is_fenced, &params, since, Mode::Once, slot).await
     } else {
-        Err(locally_contended(quorum, key, quorum.clock.now()))
+        Err(locally_contended(quorum, key, called))
     };
 
     if result.is_err() {
@@ -342,16 +330,4 @@ fn refused(quorum: &Quorum, cause: NodeFailure, called: Moment) -> AcquireError 
     let outcomes = vec![NodeOutcome::Failed(cause); quorum.drivers.len()];
     let attempt = quorum.failed_attempt(&outcomes, called);
     quorum.closed().unwrap_or(AcquireError::NoQuorum(attempt))
-}
-
-/// The error for an attempt that was throttled.
-fn overloaded(quorum: &Quorum, key: &Key, called: Moment) -> AcquireError {
-    let outcome = |driver: &NodeDriver| {
-        let NodeStatus { state, in_flight, .. } = driver.view().status();
-        NodeOutcome::Failed(state.grant_failure().unwrap_or(NodeFailure::Overloaded { in_flight }))
-    };
-    let outcomes: Vec<NodeOutcome> = quorum.drivers.iter().map(outcome).collect();
-    let attempt = quorum.failed_attempt(&outcomes, called);
-    tracing::debug!(lock = key.as_str(), nodes = %attempt.nodes, "attempt not sent: throttled");
-    AcquireError::NoQuorum(attempt)
 }

@@ -9,7 +9,7 @@ use crate::{
         safety::{LeaseState, Request, tally::PerNode},
     },
     runtime::Moment,
-    types::{Answer, NodeOutcome, quorum},
+    types::{Answer, NodeOutcome},
 };
 
 /// What the owner's requests may have left on one node.
@@ -131,12 +131,6 @@ impl VoteCollector {
             node.origin.unwrap_or_else(|| origin(is_direct, now, self.prompt_until))
         });
         origins.collect()
-    }
-
-    /// Returns `true` until the requests to a quorum of nodes have completed or failed.
-    pub(super) fn awaits_replies(&self) -> bool {
-        self.outcomes().filter(|outcome| **outcome != NodeOutcome::Pending).count()
-            < quorum(self.len())
     }
 
     /// Returns the outcome of the latest request to each node.

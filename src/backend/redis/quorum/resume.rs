@@ -13,6 +13,7 @@ use crate::{
         driver::{NodeDriver, Reading, Release, ReleaseKind},
         safety::{Ended, tally::Decision},
     },
+    backend::throttle::Slot,
     runtime::Moment,
     types::{
         Answer, Key, LockParams, NodeFailure, NodeOutcome, NodeReports, Origin, OwnerId, TicketId,
@@ -45,15 +46,18 @@ pub(super) async fn swap(
     claim: &mut Claim,
     params: &LockParams,
     resumption: Resumption<'_>,
+    slot: Option<Slot>,
 ) -> Decision {
     // 1. Start reading the detached lock's TTL on each node, before the swap replaces it. Step 4 uses
     //    the replies.
     let requested = claim.now();
     let drivers = claim.quorum().drivers.iter();
-    let reads: Vec<_> = drivers.map(|driver| driver.start_read(resumption.key.clone())).collect();
+    let reads: Vec<_> = drivers
+        .map(|driver| driver.start_read(resumption.key.clone(), params.node_timeout, None))
+        .collect();
 
     // 2. Send the swap, and count the votes.
-    claim.resume(resumption.owner, resumption.until, resumption.lineages, params);
+    claim.resume(resumption.owner, resumption.until, resumption.lineages, params, slot);
     let decision = decide(claim, params.node_timeout).await;
 
     // 3. If no node has voted, wait for the remaining replies. They do not change the decision, but can

@@ -49,7 +49,7 @@ pub(super) async fn break_tie(claim: &mut Claim, params: &LockParams, end: Insta
 
         tracing::debug!(lock = claim.key().as_str(), round, "retrying to break a tie");
         let held_by_rivals = claim.votes.indices(|outcome| rival(outcome).is_some());
-        claim.send(held_by_rivals, params, IfHeld::Refuse);
+        claim.send(held_by_rivals, params, IfHeld::Refuse, None);
         if decide(claim, left()).await == Decision::Granted {
             return true;
         }

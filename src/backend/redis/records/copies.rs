@@ -11,10 +11,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::future::join_all;
+use futures::StreamExt;
 use tokio::time::{sleep, timeout};
 
 use crate::{
+    backend::throttle::Kind,
     backend::{
         interface::RecordKind,
         loss::Expiring,
@@ -198,7 +199,7 @@ impl Copies {
         loop {
             // The time behind other reads must not shorten the wait for a slow node.
             let due = clock.now().plus(read_timeout);
-            self.read_unanswered(&mut replies, read_timeout).await;
+            self.read_unanswered(&mut replies, read_timeout).await?;
             deadline = deadline.plus(clock.now().since(due));
 
             let has_replied: Vec<bool> = replies.iter().map(Result::is_ok).collect();
@@ -225,20 +226,22 @@ impl Copies {
 
     /// Reads the record on each node whose entry in `replies` is a failure, and replaces that entry if the
     /// read completes within `limit`.
-    async fn read_unanswered(&self, replies: &mut [Result<Stored, NodeFailure>], limit: Duration) {
-        let unanswered =
-            replies.iter_mut().zip(&self.quorum.drivers).filter(|(reply, _)| reply.is_err());
-        let mut reads = Vec::new();
-        for (reply, driver) in unanswered {
-            let read = driver.read(self.key.clone(), limit);
-            reads.push(async move {
-                match read.await {
-                    Err(NodeFailure::Timeout { .. }) => {}
-                    result => *reply = result.map(if_expiring),
-                }
-            });
+    async fn read_unanswered(
+        &self,
+        replies: &mut [Result<Stored, NodeFailure>],
+        limit: Duration,
+    ) -> Result<(), AcquireError> {
+        let mut unanswered: Vec<usize> = (0..replies.len()).collect();
+        unanswered.retain(|index| replies.get(*index).is_some_and(Result::is_err));
+
+        let mut reads = self.quorum.read(Kind::Step, &self.key, unanswered, limit).await?;
+        while let Some((index, result)) = reads.next().await {
+            match (replies.get_mut(index), result) {
+                (None, _) | (_, Err(NodeFailure::Timeout { .. })) => {}
+                (Some(reply), result) => *reply = result.map(if_expiring),
+            }
         }
-        join_all(reads).await;
+        Ok(())
     }
 
     /// Writes the record to all nodes. Fails unless a quorum confirms it.
@@ -274,7 +277,7 @@ impl Copies {
         };
         Round::start((0..self.quorum.drivers.len()).map(initial).collect(), |reply_to| {
             if let Some(driver) = self.quorum.drivers.get(reply_to.index()) {
-                driver.execute(operation.clone(), MAX_WAIT.max(self.timeout), reply_to);
+                driver.execute(operation.clone(), MAX_WAIT.max(self.timeout), reply_to, None);
             }
         })
     }
@@ -289,7 +292,7 @@ impl Quorum {
         limit: Duration,
     ) -> Result<Option<Record>, ()> {
         let driver = self.drivers.get(index).ok_or(())?;
-        match driver.read(key.clone(), limit).await {
+        match driver.read(key.clone(), limit, None).await {
             Ok(stored) => Ok(if_expiring(stored).map(|(value, left)| Record::parse(&value, left))),
             Err(failure) if failure.error_code() == Some(ErrorCode::WrongType) => Ok(None),
             Err(_) => Err(()),

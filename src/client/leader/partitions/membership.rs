@@ -43,7 +43,7 @@ impl Membership {
     pub(super) fn new(locker: &Locker, name: &str, count: usize, ttl: Duration) -> Self {
         let unlimited = LockOptions::new().max_hold(Duration::MAX);
         Self {
-            locker: locker.with_options(unlimited).with_reserve(),
+            locker: locker.with_options(unlimited).with_reserve().with_precedence(),
             name: name.to_owned(),
             count,
             own: None,

@@ -90,6 +90,8 @@ impl<N: Node> Worker<N> {
         let inspection_deadline = self.admission.overdue_at(self.common.unresponsive_after);
         if self.calls.is_overdue(now) {
             self.suspect("a release, renewal or probe is overdue");
+        } else if self.reads.overdue_at().is_some_and(|overdue| overdue <= now) {
+            self.suspect("a read is overdue");
         } else if inspection_deadline.is_some_and(|until| until <= now) {
             // An inspection takes several round trips, so only a probe can show that the node is
             // unresponsive.

@@ -132,7 +132,10 @@ impl<N: Node> Worker<N> {
     }
 
     /// Records and delivers the final outcome of a request.
-    fn finish_request(&mut self, request: Box<LockRequest>, mut reply: Reply) {
+    fn finish_request(&mut self, mut request: Box<LockRequest>, mut reply: Reply) {
+        if let Some(share) = &mut request.share {
+            share.measure(reply.outcome().as_ref().err());
+        }
         if let Err(NodeFailure::Timeout { .. }) = reply.outcome() {
             // Report the timeout that the caller configured.
             reply = reply.fail(NodeFailure::Timeout { after: request.timeout });

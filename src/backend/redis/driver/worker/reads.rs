@@ -1,23 +1,29 @@
 //! Sends the [queued reads](crate::backend::redis::driver::reads).
 
+use std::slice;
+
+use tokio::time::Instant;
+
 use super::Worker;
 use crate::{
     backend::redis::{
-        driver::reads::{MIN_BATCH, Read},
+        driver::reads::{MIN_BATCH, Read, await_reply},
         protocol::{Link, Node},
     },
+    runtime::due_after,
     types::NodeFailure,
 };
 
 impl<N: Node> Worker<N> {
-    /// Sends queued reads, up to the in-flight limit.
+    /// Sends the queued reads.
     pub(super) fn send_queued_reads(&mut self) {
         // A read from an unresponsive node would only delay the caller.
         if let Some(unavailable) = self.connection.unavailable() {
             return self.reads.fail_queued(&unavailable);
         }
 
-        while let Some(reads) = self.reads.take_next() {
+        while self.reads.has_queued() {
+            let reads = self.reads.take_next();
             // A read bypasses the queue of calls, which may contain the lock's release.
             for read in &reads {
                 self.send_releases_of(&read.key);
@@ -25,6 +31,12 @@ impl<N: Node> Worker<N> {
             self.flush_now();
             self.send_reads(reads);
         }
+    }
+
+    /// One caller's short timeout must not make the node unavailable to the others.
+    fn overdue_from(&self, reads: &[Read]) -> Instant {
+        let earliest = due_after(self.common.unresponsive_after);
+        reads.iter().map(|read| read.deadline).fold(earliest, Instant::max)
     }
 
     fn send_reads(&mut self, reads: Vec<Read>) {
@@ -36,27 +48,28 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    pub(super) fn send_plain_read(&mut self, read: Read) {
+    pub(super) fn send_plain_read(&mut self, mut read: Read) {
         let Some(link) = self.connection.responsive_link() else { return };
 
         let reply = link.holder(&read.key);
-        let finish = self.reads.start(1);
+        let finish = self.reads.start(1, self.overdue_from(slice::from_ref(&read)));
         self.calls.run(async move {
-            read.answer(reply.await);
+            let reading = await_reply(slice::from_mut(&mut read), reply).await;
+            read.answer(reading);
             drop(finish);
         });
     }
 
     /// Unlike a plain read, this reports a key of the wrong type as missing instead of failing. Such
     /// a key is neither a lock nor a record.
-    fn send_batch_of_reads(&mut self, reads: Vec<Read>) {
+    fn send_batch_of_reads(&mut self, mut reads: Vec<Read>) {
         let Some(link) = self.connection.responsive_link() else { return };
 
         let with_ttl = true;
         let reply = link.read_keys(reads.iter().map(|read| read.key.clone()).collect(), with_ttl);
-        let finish = self.reads.start(reads.len());
+        let finish = self.reads.start(reads.len(), self.overdue_from(&reads));
         self.calls.run(async move {
-            match reply.await {
+            match await_reply(&mut reads, reply).await {
                 Ok(values) => {
                     for (read, value) in reads.into_iter().zip(values) {
                         read.answer(Ok(value));

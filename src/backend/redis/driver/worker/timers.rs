@@ -33,6 +33,7 @@ impl<N: Node> Worker<N> {
             next.offer(Some(at), Due::ProbeAgain);
         } else {
             next.offer(self.calls.overdue_at(), Due::Overdue);
+            next.offer(self.reads.overdue_at().filter(|_| self.connection.is_open()), Due::Overdue);
             next.offer(self.admission.overdue_at(self.common.unresponsive_after), Due::Overdue);
         }
         next.offer(self.calls.ends_at(), Due::CallEnds);

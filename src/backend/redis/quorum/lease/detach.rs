@@ -12,6 +12,7 @@ use crate::{
             tally::{Ownership, Tally},
         },
     },
+    backend::throttle::Slot,
     runtime::Moment,
     types::{
         Answer, DetachError, Key, NodeFailure, NodeOutcome, OwnerId, Ticket, TicketId, blocking,
@@ -65,7 +66,12 @@ impl FinalVotes<'_> {
     }
 
     /// Sends the swaps, of which there is one for each node whose vote counts.
-    fn swap(&self, mut swaps: Vec<Option<Request>>, timeout: Duration) -> Round {
+    fn swap(
+        &self,
+        mut swaps: Vec<Option<Request>>,
+        timeout: Duration,
+        slot: Option<Slot>,
+    ) -> Round {
         // A node without a swap has failed from the start.
         let mut outcomes = Vec::with_capacity(swaps.len());
         for (driver, swap) in self.quorum.drivers.iter().zip(&swaps) {
@@ -79,7 +85,7 @@ impl FinalVotes<'_> {
 
         Round::start(outcomes, |reply_to| {
             if let Some(swap) = swaps.get_mut(reply_to.index()).and_then(Option::take) {
-                self.quorum.submit(swap, timeout, reply_to);
+                self.quorum.submit(swap, timeout, reply_to, slot.as_ref());
             }
         })
     }
@@ -108,13 +114,14 @@ impl Lease {
         keep_for: Duration,
     ) -> Result<Ticket, DetachError> {
         let quorum = self.quorum();
-        let _permit = quorum.ticket_permit(key).await;
+        let next_slot = async || quorum.ticket_slot(key).await.map(Slot::for_all_nodes);
 
         // Renew first, so that the ticket can list as many nodes as possible.
-        if self.gather_votes().await == Some(Ownership::Gone) {
+        if self.gather_votes(next_slot().await).await == Some(Ownership::Gone) {
             return Err(DetachError::Lost);
         }
 
+        let slot = next_slot().await;
         let id = TicketId::new(OwnerId::of_bits(quorum.random.bits()));
         let expires_ms = quorum.registry.server_unix_ms().saturating_add(millis(keep_for));
         let votes = self.end_for_detach(&quorum)?;
@@ -126,7 +133,7 @@ impl Lease {
         let must_release = swaps.iter().map(Option::is_some).collect();
         let mut cleanup = Cleanup { lease: self, key, id, must_release };
 
-        let mut round = votes.swap(swaps, self.params.node_timeout);
+        let mut round = votes.swap(swaps, self.params.node_timeout, slot);
         let record = |reply: &Reply| reply.confirmed_outcome().into();
         round.decided_with(self.params.node_timeout, record, all_replied).await;
 
@@ -168,8 +175,8 @@ impl Lease {
     }
 
     /// Renews the key on every node that replies in time, so that the ticket can list them all.
-    async fn gather_votes(&self) -> Option<Ownership> {
-        let (mut round, _) = self.start_extension(&self.params)?;
+    async fn gather_votes(&self, slot: Option<Slot>) -> Option<Ownership> {
+        let (mut round, _) = self.start_extension(&self.params, slot)?;
 
         // Replies are recorded on arrival, because their votes may expire while a slow node is awaited.
         let record = |reply: &Reply| self.state().record_renewal(reply);

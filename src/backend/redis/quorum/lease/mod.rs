@@ -40,6 +40,7 @@ use crate::{
             driver::{ReleaseKind, ReplyTo},
             safety::{Reply, tally::Ownership},
         },
+        throttle::Slot,
     },
     runtime::{Moment, Mutex, MutexGuard},
     types::{
@@ -384,7 +385,7 @@ impl Lease {
         if self.expire() {
             return Err(ExtendError::Lost { nodes: None });
         }
-        let Some((mut round, started)) = self.start_extension(&params) else {
+        let Some((mut round, started)) = self.start_extension(&params, None) else {
             return Err(ExtendError::Lost { nodes: None });
         };
 
@@ -403,10 +404,10 @@ impl Lease {
     }
 
     /// Sends an extension to all nodes if the lease is valid. Returns its round and start time.
-    fn start_extension(&self, params: &LockParams) -> Option<(Round, Moment)> {
+    fn start_extension(&self, params: &LockParams, slot: Option<Slot>) -> Option<(Round, Moment)> {
         let mut state = self.state();
         let started = state.now_if_valid()?;
-        Some((state.claim.extend(params, started), started))
+        Some((state.claim.extend(params, started, slot), started))
     }
 
     /// Records the replies to an extension until they decide its round.

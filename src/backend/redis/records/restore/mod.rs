@@ -48,7 +48,7 @@ use crate::{
     runtime::Backoff,
     types::{
         DEFAULT_TTL, ErrorCode, GenericError, LockParams, NodeFailure, Record, RecordCopying,
-        Resource, millis, retention::lock_of,
+        Resource, millis, options::Precedence, retention::lock_of,
     },
 };
 
@@ -112,6 +112,7 @@ impl Restorer {
             renew_every,
             max_hold: None,
             ignores_load: true,
+            precedence: Precedence::Step,
             ..defaults
         };
         // Leaves most of the request limit to the application.
@@ -389,7 +390,7 @@ impl Restorer {
         let write =
             Operation::Remember { key, text: transfer.encode(stage), ttl_ms: millis(PROGRESS_TTL) };
         if let Some(driver) = self.quorum.drivers.get(index) {
-            driver.execute(write, REQUEST_TIMEOUT, ReplyTo::new(&Arc::default(), 0, index));
+            driver.execute(write, REQUEST_TIMEOUT, ReplyTo::new(&Arc::default(), 0, index), None);
         }
     }
 }
@@ -428,7 +429,7 @@ async fn stages(quorum: &Quorum, transfers: &[Transfer]) -> Vec<Option<Stage>> {
     let key = &quorum.registry.keys().copied();
     join_all(transfers.iter().map(|transfer| async move {
         let source = quorum.drivers.get(transfer.source.index)?;
-        let stored = source.read(key.clone(), REQUEST_TIMEOUT).await.ok()?;
+        let stored = source.read(key.clone(), REQUEST_TIMEOUT, None).await.ok()?;
         Some(transfer.stage(stored.as_ref().map(|(text, _)| text.as_str())))
     }))
     .await

@@ -1,0 +1,119 @@
+//! Decides whether a node's reply was delayed by a queue. As in CoDel, the fastest reply shows the
+//! round trip, and a delay beyond a target shows a queue.
+//!
+//! Two other causes of delay must not slow the client down:
+//!
+//! - **Jitter.** The target grows with each delay that did no harm, and halves with each that did.
+//! - **Distance**, as after a failover. The latency then stays the same although the client slows
+//!   down, whereas a queue drains.
+//!
+//! Both count in *rounds*. A round begins with the first reply to a request of the previous one.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The least delay at which a node counts as fully loaded. Shorter ones also occur on an idle system,
+/// and that of a doubled window still stays within the default node timeout of 200 ms.
+const MIN_TARGET: Duration = Duration::from_millis(80);
+/// The same latency in this many late rounds shows a longer round trip. The window has at least halved
+/// by then.
+const STEADY_ROUNDS: u32 = 3;
+/// The share by which steady latencies may differ.
+const STEADY: f64 = 0.05;
+/// With jitter, it takes this many late rounds in a row. The pauses between them outlast any queue.
+const LATE_ROUNDS: u32 = 8;
+/// A reply within this share of the longer round trip shows that it was a queue after all.
+const DISPROOF: f64 = 0.85;
+
+/// What one reply shows about a node.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Sample {
+    pub(super) round_trip: Duration,
+    /// The delay, as a share of the target. Above 1, the reply is *late*.
+    pub(super) load: f64,
+    /// Whether this reply has shown that the latest ones were not late, but the node more distant.
+    pub(super) has_moved: bool,
+}
+
+impl Sample {
+    pub(super) fn is_late(self) -> bool {
+        self.load > 1.0
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Path {
+    fastest: Option<Duration>,
+    /// The round trip while the node appears to be more distant.
+    longer: Option<Duration>,
+    /// What the target has gained from jitter.
+    slack: Duration,
+    round_began: Option<Instant>,
+    /// The latency of the latest round.
+    latest: Duration,
+    steady_rounds: u32,
+    late_rounds: u32,
+}
+
+impl Path {
+    /// A delay beyond `max_delay` does harm.
+    pub(super) fn answered(&mut self, sent: Instant, now: Instant, max_delay: Duration) -> Sample {
+        let latency = now.duration_since(sent);
+        let fastest = self.fastest.map_or(latency, |fastest| fastest.min(latency));
+        self.fastest = Some(fastest);
+        self.longer.take_if(|longer| latency < longer.mul_f64(DISPROOF));
+
+        let sample = self.sample(latency, fastest, max_delay);
+        let begins_round = self.round_began <= Some(sent);
+        if !begins_round {
+            return sample;
+        }
+        self.round_began = Some(now);
+        self.adapt_slack(latency.saturating_sub(sample.round_trip), max_delay);
+        self.count_round(latency, sample.is_late());
+        if self.steady_rounds < STEADY_ROUNDS && self.late_rounds < LATE_ROUNDS {
+            return sample;
+        }
+
+        self.longer = Some(latency);
+        self.count_round(latency, false);
+        Sample { round_trip: latency, load: 0.0, has_moved: true }
+    }
+
+    /// Returns `None` if the request has timed out before it was late, as on a distant node.
+    pub(super) fn timed_out(&self, waited: Duration, max_delay: Duration) -> Option<Sample> {
+        let sample = self.sample(waited, self.fastest?, max_delay);
+        sample.is_late().then_some(sample)
+    }
+
+    fn sample(&self, latency: Duration, fastest: Duration, max_delay: Duration) -> Sample {
+        let round_trip = self.longer.unwrap_or(fastest);
+        // The jitter of a distant node is larger too.
+        let least_target = MIN_TARGET.max(fastest);
+        let target = MIN_TARGET.saturating_add(self.slack).min(max_delay).max(least_target);
+        let load = latency.saturating_sub(round_trip).div_duration_f64(target);
+        Sample { round_trip, load, has_moved: false }
+    }
+
+    fn adapt_slack(&mut self, delay: Duration, max_delay: Duration) {
+        if delay > max_delay {
+            self.slack = self.slack.div_f64(2.0);
+        } else {
+            let excess = delay.saturating_sub(MIN_TARGET).saturating_sub(self.slack);
+            self.slack = self.slack.saturating_add(excess.div_f64(2.0));
+        }
+    }
+
+    fn count_round(&mut self, latency: Duration, is_late: bool) {
+        if is_late {
+            let is_steady = latency.abs_diff(self.latest) <= latency.mul_f64(STEADY);
+            self.steady_rounds = if is_steady { self.steady_rounds.saturating_add(1) } else { 1 };
+            self.late_rounds = self.late_rounds.saturating_add(1);
+        } else {
+            self.steady_rounds = 0;
+            self.late_rounds = 0;
+        }
+        self.latest = latency;
+    }
+}

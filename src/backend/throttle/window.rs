@@ -1,0 +1,208 @@
+//! Decides how much work a client may have in flight, like TCP's congestion window.
+//!
+//! | Event | Effect |
+//! |---|---|
+//! | A prompt reply | The window grows if it is in use. On idle nodes, it doubles with each round trip. |
+//! | A late reply | The window shrinks by up to half, once per round trip. |
+//! | An outage, or 5 s without use | The window returns to its initial size. |
+//!
+//! Hundreds of clients can overload a node with one request each. A window that is smaller than one
+//! attempt therefore adds a pause after each reply.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::path::Sample;
+
+/// The weight of an attempt on a short name, whose request has about 128 bytes.
+const ATTEMPT: u32 = 4;
+const BYTES_PER_WEIGHT: usize = 32;
+/// The latency of a loaded node. A window of 1/n attempts uses one in n such rounds.
+const ROUND: Duration = Duration::from_millis(80);
+/// Gives a pause of 2.5 s. A waiter can then still refresh its queue entry, which lasts for 5 s.
+const MIN_SIZE: f64 = 0.125;
+/// The bounds of the initial window: 4 attempts, as in TCP, and 256, which is about 32 KiB.
+const MIN_INITIAL: f64 = 16.0;
+const MAX_INITIAL: f64 = 1024.0;
+/// Growing from the smallest initial window takes six round trips, which is only negligible on a
+/// local network. Each millisecond beyond this adds to the initial window, which is full at 55 ms.
+const LOCAL: Duration = Duration::from_millis(5);
+const INITIAL_PER_SECOND: f64 = 20_000.0;
+/// Twice the longest pause.
+const UNUSED_AFTER: Duration = Duration::from_secs(5);
+/// The least growth of a window below one attempt. It lets the smallest windows catch up.
+const MIN_GROWTH: f64 = MIN_SIZE / 4.0;
+/// The bounds of the factor by which a late reply shrinks the window.
+const HARSHEST: f64 = 0.5;
+const MILDEST: f64 = 0.8;
+/// With pauses, replies are rare. Two of them must be enough to reach the smallest window.
+const HARSHEST_WITH_PAUSES: f64 = 0.125;
+
+/// What some requests take from the window, and from its ceiling.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Cost {
+    weight: u32,
+    share_of_ceiling: usize,
+}
+
+impl Cost {
+    /// An attempt names three keys. It counts twice towards the ceiling, which leaves half of that
+    /// to the attempts that never queue.
+    pub(crate) fn attempt(key: &str) -> Self {
+        let weight = weight_of(key.len().saturating_mul(3)).max(ATTEMPT);
+        Self { weight, share_of_ceiling: 2 }
+    }
+
+    /// A read of keys that have this many bytes together.
+    pub(crate) fn read(bytes: usize) -> Self {
+        Self { weight: weight_of(bytes).max(1), share_of_ceiling: 1 }
+    }
+
+    pub(super) fn plus(self, other: Self) -> Self {
+        Self {
+            weight: self.weight.saturating_add(other.weight),
+            share_of_ceiling: self.share_of_ceiling.saturating_add(other.share_of_ceiling),
+        }
+    }
+
+    pub(super) fn minus(self, other: Self) -> Self {
+        Self {
+            weight: self.weight.saturating_sub(other.weight),
+            share_of_ceiling: self.share_of_ceiling.saturating_sub(other.share_of_ceiling),
+        }
+    }
+}
+
+fn weight_of(bytes: usize) -> u32 {
+    u32::try_from(bytes / BYTES_PER_WEIGHT).unwrap_or(u32::MAX)
+}
+
+#[derive(Debug)]
+pub(super) struct Window {
+    size: f64,
+    initial: f64,
+    ceiling: usize,
+    in_flight: Cost,
+    /// When more than half of the window was last in use.
+    used_at: Instant,
+    /// `None` if no reply has been late since the window was last unused.
+    shrunk_at: Option<Instant>,
+    paused_until: Instant,
+}
+
+impl Window {
+    pub(super) fn new(ceiling: usize, now: Instant) -> Self {
+        Self {
+            size: MIN_INITIAL,
+            initial: MIN_INITIAL,
+            ceiling,
+            in_flight: Cost::default(),
+            used_at: now,
+            shrunk_at: None,
+            paused_until: now,
+        }
+    }
+
+    /// Whether `cost` fits beside the requests in flight and those that are `about_to_start`.
+    pub(super) fn has_room(&self, cost: Cost, about_to_start: Cost, now: Instant) -> bool {
+        let taken = self.in_flight.plus(about_to_start);
+        let needed = taken.plus(cost);
+        let fits = f64::from(needed.weight) <= self.size && needed.share_of_ceiling <= self.ceiling;
+        now >= self.paused_until && (fits || taken == Cost::default())
+    }
+
+    pub(super) fn start(&mut self, cost: Cost, now: Instant) {
+        // An old window is no evidence of today's capacity, or of today's load.
+        if now.duration_since(self.used_at) >= UNUSED_AFTER {
+            self.size = self.initial;
+            self.shrunk_at = None;
+            self.used_at = now;
+        }
+
+        self.in_flight = self.in_flight.plus(cost);
+        if f64::from(self.in_flight.weight) > self.size / 2.0 {
+            self.used_at = now;
+        }
+    }
+
+    /// Ends a request that has started at `sent`. It has no sample if no node has replied or was late.
+    ///
+    /// `jitter` returns a factor around 1 for the pause, which keeps clients from sending in step.
+    pub(super) fn finish(
+        &mut self,
+        cost: Cost,
+        sent: Instant,
+        sample: Option<Sample>,
+        now: Instant,
+        jitter: impl FnOnce() -> f64,
+    ) {
+        debug_assert_eq!(self.in_flight.minus(cost).plus(cost), self.in_flight, "never started");
+
+        if let Some(sample) = sample {
+            let distance = sample.round_trip.saturating_sub(LOCAL).as_secs_f64();
+            self.initial = (MIN_INITIAL + distance * INITIAL_PER_SECOND).min(MAX_INITIAL);
+            if sample.has_moved {
+                self.size = self.size.max(ATTEMPT.into());
+            } else if sample.is_late() {
+                self.shrink(sample.load, sent, now);
+            } else {
+                self.grow(sample.load, cost, sent);
+            }
+
+            let idle_rounds = f64::from(ATTEMPT) / self.size - 1.0;
+            if idle_rounds > 0.0 {
+                let pause = ROUND.mul_f64(idle_rounds * jitter());
+                self.paused_until = now.checked_add(pause).unwrap_or(now);
+            }
+        }
+        self.in_flight = self.in_flight.minus(cost);
+        debug_assert!(self.size >= MIN_SIZE, "the window never closes");
+    }
+
+    fn shrink(&mut self, load: f64, sent: Instant, now: Instant) {
+        // The requests that were already in flight show nothing about the smaller window.
+        if self.shrunk_at.is_some_and(|shrunk_at| sent < shrunk_at) {
+            return;
+        }
+        self.shrunk_at = Some(now);
+
+        // The load of many clients falls late, because each takes a round trip to notice it. Dividing
+        // twice also drains the queue that builds up meanwhile.
+        let factor = load.powi(-2).min(MILDEST);
+        let one = f64::from(ATTEMPT);
+        self.size = if self.size > one {
+            // One delay never causes a pause.
+            let used = self.size.min(self.in_flight.weight.into());
+            (used * factor.max(HARSHEST)).max(one)
+        } else {
+            (self.size * factor.max(HARSHEST_WITH_PAUSES)).max(MIN_SIZE)
+        };
+    }
+
+    fn grow(&mut self, load: f64, cost: Cost, sent: Instant) {
+        if self.shrunk_at.is_none() {
+            self.size = self.size.max(self.initial);
+        }
+        let is_in_use = self.used_at >= sent;
+        if is_in_use || self.size < self.initial {
+            let confirmed = self.size.min(cost.weight.into());
+            self.size += confirmed * (1.0 - load) + MIN_GROWTH;
+        }
+    }
+
+    /// Whether a reply has recently been late.
+    pub(super) fn is_congested(&self, now: Instant) -> bool {
+        self.shrunk_at.is_some_and(|at| now.duration_since(at) < UNUSED_AFTER)
+    }
+
+    /// Keeps the callers that have waited for an outage to end from starting together.
+    pub(super) fn restart(&mut self) {
+        self.size = self.size.min(self.initial);
+    }
+
+    /// The number of attempts that the window's requests in flight amount to, rounded up.
+    pub(super) fn attempts_in_flight(&self) -> usize {
+        self.in_flight.share_of_ceiling.div_ceil(2)
+    }
+}

@@ -12,13 +12,15 @@ use super::{
 };
 use crate::{
     runtime::Mutex,
-    types::{AcquireError, ErrorCode, NodeOutcome, NodeReport, quorum},
+    types::{AcquireError, ErrorCode, NodeFailure, NodeOutcome, NodeReport, blocking, quorum},
 };
 
 /// How long a fault must last to be worth a warning.
 pub(crate) const WARN_AFTER: Duration = Duration::from_secs(5);
 /// If nothing reports the end of an outage, a failure after this time begins a new one.
 const MAX_GAP: Duration = Duration::from_secs(60);
+const NO_QUORUM: &str = "too few nodes are voting";
+const OVERLOAD: &str = "more calls arrive than the nodes can serve";
 
 /// Shared by all acquisitions on one set of nodes.
 #[derive(Debug, Default)]
@@ -70,7 +72,7 @@ impl OutageLog {
 
     /// Records a failure that is not an acquisition's error. `nodes` describes each node.
     pub(crate) fn request_failed(&self, nodes: &dyn Display) {
-        self.record(&format_args!("[{nodes}]"), WARN_AFTER);
+        self.record(NO_QUORUM, &format_args!("[{nodes}]"), WARN_AFTER);
     }
 
     /// Records that the nodes have granted a lock, or have recovered.
@@ -105,7 +107,9 @@ impl OutageLog {
             if error.count_failures(|failure| failure.error_code() == Some(ErrorCode::NoPerm)) > 0 {
                 self.record_denial();
             }
-            self.record(attempt, min_duration);
+            let is_overload = error.count_failures(NodeFailure::is_overload)
+                >= blocking(attempt.nodes.as_slice().len());
+            self.record(if is_overload { OVERLOAD } else { NO_QUORUM }, attempt, min_duration);
         }
     }
 
@@ -118,12 +122,12 @@ impl OutageLog {
         }
     }
 
-    fn record(&self, cause: &dyn Display, min_duration: Duration) {
+    fn record(&self, reason: &str, cause: &dyn Display, min_duration: Duration) {
         let now = Instant::now();
         let should_warn =
             self.outage.lock().get_or_insert_with(|| Outage::new(now)).record(now, min_duration);
         if should_warn {
-            tracing::warn!("cannot acquire locks because too few nodes are voting {cause}");
+            tracing::warn!("cannot acquire locks because {reason} {cause}");
         }
     }
 }

@@ -25,7 +25,7 @@ use super::{
     timing::{HEDGE_DELAY, RETRY_TIMEOUT},
 };
 use crate::{
-    backend::{capacity, outage_log::OutageLog},
+    backend::{capacity, outage_log::OutageLog, throttle::Share},
     runtime::{Spawner, due_after, watch},
     types::{Answer, NodeFailure, NodeName, NodeOutcome, NodeReport, NodeReports},
 };
@@ -163,6 +163,21 @@ impl Members {
         T: Reply + Send + 'static,
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
+        self.call_with(None, class, retry_for, call).await
+    }
+
+    /// Like [`call`](Self::call), for the request of an attempt that has passed the throttle.
+    pub(super) async fn call_with<T, F>(
+        self: &Arc<Self>,
+        mut share: Option<Share>,
+        class: Class,
+        retry_for: Duration,
+        call: impl Fn(Arc<Client>) -> F + Send + Sync + 'static,
+    ) -> Outcome<T>
+    where
+        T: Reply + Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
         let members = Arc::clone(self);
         let end = due_after(retry_for);
         let queue_timeout = retry_for.max(RETRY_TIMEOUT);
@@ -185,8 +200,13 @@ impl Members {
         self.dispatcher.submit(async move {
             tokio::select! {
                 biased;
-                () = sender.closed() => {}
-                result = request => drop(sender.send(result)),
+                () = sender.closed() => share.into_iter().for_each(Share::cancelled),
+                result = request => {
+                    if let Some(mut share) = share.take().filter(|_| result.is_ok()) {
+                        share.answered();
+                    }
+                    sender.send(result).ok();
+                }
             }
         });
 

@@ -26,6 +26,7 @@ use super::{
     timing::{POLL_INTERVAL, RETRY_TIMEOUT},
 };
 use crate::{
+    backend::throttle::Share,
     backend::{
         headroom,
         leased::{
@@ -38,8 +39,8 @@ use crate::{
     },
     runtime::{Moment, RandomSource, due_after},
     types::{
-        AcquireError, Answer, Key, LockParams, NodeFailure, NodeReports, OwnerId, ReleaseError,
-        millis,
+        AcquireError, Answer, Key, LockParams, NodeFailure, NodeOutcome, NodeReport, NodeReports,
+        OwnerId, ReleaseError, millis,
     },
 };
 
@@ -171,8 +172,9 @@ impl Session {
         owner: OwnerId,
         params: LockParams,
         limit: Duration,
+        share: Option<Share>,
     ) -> Result<Claim> {
-        let lease = Lease::grant(&self.leases, params, Class::Grant, limit).await;
+        let lease = Lease::grant(&self.leases, params, Class::Grant, limit, share).await;
         let lease = Arc::new(lease.map_err(unavailable)?);
         let renewal = self.renewals.register(Arc::clone(&lease));
         // Checked after the grant, because a shutdown only revokes the leases that existed when it
@@ -252,7 +254,11 @@ impl Session {
         let requested_ms = self.clock.unix_ms().saturating_sub(millis(waited));
         let owner = OwnerId::dated(requested_ms, &RandomSource::System);
 
-        let limit = until.since(self.clock.now());
+        let throttled_claim = async {
+            let admitted = self.attempts.admit(name, &params, waited).await;
+            let share = admitted.map_err(|overloaded| self.unsent(&overloaded))?;
+            self.new_claim(name, owner, params, until.since(self.clock.now()), share).await
+        };
         // Fail if other acquisitions use up the headroom while this one waits for its lease. If the
         // request for the lease was already sent, that lease has no key and expires.
         let claim = tokio::select! {
@@ -260,7 +266,7 @@ impl Session {
             cause = self.renewals.headroom.until_refused(&params) => {
                 return Err(unavailable(self.members.report(&cause)));
             }
-            claim = self.new_claim(name, owner, params, limit) => claim?,
+            claim = throttled_claim => claim?,
         };
 
         let attempted = self.wait_for_turn(name, claim, until, is_retry).await;
@@ -271,6 +277,19 @@ impl Session {
             self.abandoned.record(&self.keys.queue(name), owner, params.ttl);
         }
         attempted
+    }
+
+    /// The error for an attempt that got no turn. In an outage, the earlier ones have been retrying.
+    fn unsent(&self, overloaded: &NodeFailure) -> AcquireError {
+        let failures: Option<Vec<_>> =
+            self.nodes.iter().map(|node| node.status().state.grant_failure()).collect();
+        let Some(failures) = failures else { return unavailable(self.members.report(overloaded)) };
+
+        let reports = self.nodes.iter().zip(failures).map(|(node, failure)| NodeReport {
+            node: node.name.clone(),
+            outcome: NodeOutcome::Failed(failure),
+        });
+        unavailable(NodeReports::new(reports.collect()))
     }
 
     /// Creates the claim's key, and waits until it is first. Returns `None` if its lease ends before that.
@@ -405,7 +424,8 @@ impl Claim {
     /// Attaches the key to a new lease, which keeps its place. Returns `None` unless that is confirmed.
     async fn move_to_lease(mut self, params: LockParams) -> Option<Self> {
         let Session { leases, renewals, identity, .. } = &*self.session;
-        let lease = Arc::new(Lease::grant(leases, params, Class::Grant, RETRY_TIMEOUT).await.ok()?);
+        let lease =
+            Arc::new(Lease::grant(leases, params, Class::Grant, RETRY_TIMEOUT, None).await.ok()?);
         let renewal = renewals.register(Arc::clone(&lease));
         renewals.check_open().ok()?;
 

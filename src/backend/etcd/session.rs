@@ -25,6 +25,7 @@ use crate::{
         abandoned::Abandoned,
         headroom::Headroom,
         interface::{RecordKind, Unanswered},
+        leased::attempts::Attempts,
         leased::{
             health::{DRAIN_TIMEOUT, wait_for_member, wait_for_shutdown},
             renewal::Renewals,
@@ -44,6 +45,7 @@ pub(super) struct Session {
     pub(super) leases: Arc<LeasePool>,
     pub(super) renewals: Renewals<Lease>,
     pub(super) abandoned: Abandoned,
+    pub(super) attempts: Attempts,
     pub(super) local_queues: LocalQueues,
     pub(super) nodes: Vec<StatusReceiver>,
     pub(super) keys: Keys,
@@ -101,6 +103,7 @@ impl Session {
             // Lowered when etcd refuses a transaction for having too many reads.
             refused_reads: AtomicUsize::new(usize::MAX),
             abandoned: Abandoned::default(),
+            attempts: Attempts::start(environment),
             local_queues: LocalQueues::of_waiters(),
             nodes,
             keys,

@@ -177,7 +177,7 @@ impl Session {
 
         // 1. Obtain a new lease, and register the undo before the swap is sent.
         let no_retries = Duration::ZERO;
-        let claim = self.new_claim(&ticket.name, owner, params, no_retries).await?;
+        let claim = self.new_claim(&ticket.name, owner, params, no_retries, None).await?;
         let key = claim.key.clone();
         let new_lease_id = claim.lease.id;
         let Resumption { take: swap_txn, undo } = self.resumption(ticket, &claim);

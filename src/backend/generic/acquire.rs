@@ -31,6 +31,7 @@ use crate::{
         leased::{health::failed_attempt, timer::LeaseTimer},
         local_queue::Waiter,
         loss::Expiring,
+        throttle::Share,
     },
     runtime::{Moment, due_after},
     types::{AcquireError, Answer, Key, LockParams, NodeFailure, OwnerId, millis},
@@ -268,6 +269,15 @@ impl Session {
             return Err(self.calls.congested(CALL_TIMEOUT));
         }
 
+        let mut share = None;
+        if let Some(attempts) = self.attempts.as_ref().filter(|_| !pacing.was_refused()) {
+            let waited = params.wait.saturating_sub(time_left);
+            let admitted = attempts.admit(claim.0.name(), params, waited).await;
+            // If the renewals have left no room meanwhile, report that cause.
+            self.renewals.headroom.check(params)?;
+            share = admitted.map_err(|_| self.calls.congested(CALL_TIMEOUT))?;
+        }
+
         let reply_timeout = call_timeout(params);
         let tracked = Arc::clone(&claim.0);
         let has_failed_put = self.calls.retries.has_failed_put();
@@ -291,7 +301,9 @@ impl Session {
         let attempt = async move {
             // Earlier calls may have used up the headroom while this one waited for a slot.
             headroom.check(&params)?;
-            request.attempt(&mut *tracked.lock().await?).await
+            let attempt = request.attempt(&mut *tracked.lock().await?).await?;
+            share.iter_mut().for_each(Share::answered);
+            Ok(attempt)
         };
         let max_wait_for_slot = time_left.max(reply_timeout);
         let result = self.calls.run(Class::Acquire, max_wait_for_slot, attempt).await;

@@ -28,6 +28,7 @@ use crate::{
         headroom::Headroom,
         interface::{RecordKind, Unanswered},
         leased::{
+            attempts::Attempts,
             health::{DRAIN_TIMEOUT, wait_for_shutdown},
             renewal::Renewals,
         },
@@ -77,6 +78,8 @@ pub(super) struct Session {
     /// Whether the latest write that tried to take a lock created its key.
     pub(super) was_new_name: Arc<AtomicBool>,
     pub(super) outage_log: OutageLog,
+    /// `None` for a store in this process, whose calls never queue.
+    pub(super) attempts: Option<Attempts>,
     pub(super) local_queues: LocalQueues,
     /// The same limit for calls that only retry outages. They must not queue behind waiters.
     pub(super) local_tries: LocalQueues,
@@ -155,6 +158,7 @@ impl Session {
         // How many of this client's tasks wait for one lock in the store. The others queue locally.
         let local_waiters = if calls.is_in_process() { queue::MAX_QUEUED } else { LOCAL_WAITERS };
         Self {
+            attempts: (!calls.is_in_process()).then(|| Attempts::start(environment)),
             renewals,
             calls,
             claims,

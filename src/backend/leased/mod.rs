@@ -4,3 +4,4 @@ pub(super) mod timer;
 pub(super) mod renewal;
 pub(super) mod health;
 pub(super) mod outcome;
+pub(super) mod attempts;

@@ -27,6 +27,7 @@ use super::{
     session::Session,
 };
 use crate::{
+    backend::throttle::Share,
     backend::{
         interface::{Grant, INSPECT_ONLY, RecordKind},
         leased::{health::failed_attempt, timer::LeaseTimer},
@@ -130,6 +131,8 @@ impl Session {
         // Counts this call among the client's waiters, which poll less often as their number grows.
         let _polling = self.polling.token();
 
+        // The first turn precedes the claim, which would need a release.
+        let mut share = self.admit(name, params, started).await?;
         let mut claim = self.new_claim(name, started);
         // The attempts that may have taken the lock on the server without returning a usable grant.
         let mut wasted = 0;
@@ -137,7 +140,7 @@ impl Session {
         loop {
             // 1. Request the lock. For a waiter, this also takes or refreshes its queue position.
             *attempts = attempts.saturating_add(1);
-            let attempt = self.request_grant(&claim, params).await;
+            let attempt = self.request_grant(&claim, params, share.take()).await;
             // A reply ends the client's shared backoff, and a server failure triggers a health probe.
             self.record_health(&claim, &attempt);
             self.log_refusal(name, &attempt, *attempts, &position);
@@ -192,6 +195,19 @@ impl Session {
                 return Err(self.give_up(&claim, error, has_timed_out).await);
             }
         }
+    }
+
+    /// Waits for the turn of a call's first request. Its retries take turns in the pool's pause.
+    async fn admit(
+        &self,
+        name: &str,
+        params: &LockParams,
+        started: Moment,
+    ) -> Result<Option<Share>, AcquireError> {
+        let waited = self.pool.clock.now().since(started);
+        self.attempts.admit(name, params, waited).await.map_err(|overloaded| {
+            self.pool.unavailable(self.node.status().state.grant_failure().unwrap_or(overloaded))
+        })
     }
 
     /// Interprets an attempt, and updates the waiter's `position` if the lock is busy.
@@ -376,6 +392,7 @@ impl Session {
         &self,
         claim: &Claim,
         params: &LockParams,
+        share: Option<Share>,
     ) -> Result<Attempt, NodeFailure> {
         self.check_schema().await?;
 
@@ -395,7 +412,7 @@ impl Session {
         // The *headroom* is the client's capacity to renew more locks. If this lock needs some and
         // none is left when the call is due to be sent, the call fails with `RenewalLoad` instead.
         let call = call.within(&self.renewals.headroom, params);
-        let reply = self.pool.call(call).await?;
+        let reply = self.pool.call_with(call, share).await?;
 
         match reply.word(0) {
             "granted" => Ok(Attempt::Granted { token: reply.number(1)?, sent: reply.sent }),

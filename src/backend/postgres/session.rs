@@ -23,6 +23,7 @@ use crate::{
     backend::{
         headroom::Headroom,
         interface::{RecordKind, Unanswered},
+        leased::attempts::Attempts,
         leased::{
             health::{DRAIN_TIMEOUT, wait_for_shutdown},
             renewal::Renewals,
@@ -45,6 +46,7 @@ pub(super) struct Session {
     pub(super) renewals: Renewals<Lease>,
     pub(super) listener: Option<Arc<Listener>>,
     pub(super) outage_log: OutageLog,
+    pub(super) attempts: Attempts,
     pub(super) local_queues: LocalQueues,
     /// Counts the acquisitions that poll the server.
     pub(super) polling: TaskTracker,
@@ -118,6 +120,7 @@ impl Session {
             claims,
             renewals,
             listener,
+            attempts: Attempts::start(environment),
             outage_log: OutageLog::new(vec![node.clone()]),
             local_queues: LocalQueues::of_waiters(),
             polling: TaskTracker::new(),

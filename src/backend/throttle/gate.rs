@@ -16,10 +16,7 @@ use crate::types::{LockParams, options::Precedence};
 /// The interval between the attempts of all waiters in an outage. It is a lone waiter's first backoff.
 const OUTAGE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The bound on the tolerated delay. Twice this is still well below the 2 s after which a connection
-/// is replaced.
-const MAX_DELAY: Duration = Duration::from_millis(500);
-/// While callers give up, the bound is this share of their wait. They queue for a quarter of it, and a
+/// While callers give up, the tolerated delay is this share of their wait. They queue for a quarter of it, and a
 /// call takes two to four round trips.
 const SHARE_OF_PATIENCE: f64 = 0.2;
 
@@ -89,7 +86,7 @@ pub(super) struct Gate<W> {
     /// The offers since the last tick whose callers have not been polled.
     offered: Cost,
     next_in_outage: Instant,
-    node_timeout: Duration,
+    max_delay: Duration,
 }
 
 #[derive(Debug)]
@@ -109,14 +106,14 @@ impl<T> Queues<T> {
 }
 
 impl<W> Gate<W> {
-    pub(super) fn new(ceiling: usize, node_timeout: Duration, now: Instant) -> Self {
+    pub(super) fn new(ceiling: usize, max_delay: Duration, now: Instant) -> Self {
         Self {
             window: Window::new(ceiling, now),
             queues: Queues(Default::default()),
             turn: 0,
             offered: Cost::default(),
             next_in_outage: now,
-            node_timeout,
+            max_delay,
         }
     }
 
@@ -126,7 +123,7 @@ impl<W> Gate<W> {
 
     /// The longest delay on the nodes that neither times out nor makes callers give up.
     pub(super) fn max_delay(&self, now: Instant) -> Duration {
-        let usual = self.node_timeout.min(MAX_DELAY);
+        let usual = self.max_delay;
         let patience = self.queues.0.iter().filter_map(|queue| queue.patience(now)).min();
         patience.map_or(usual, |wait| wait.mul_f64(SHARE_OF_PATIENCE).min(usual))
     }
@@ -155,6 +152,11 @@ impl<W> Gate<W> {
     /// Removes a caller that has timed out or was cancelled. Any offer to it lapses with the next tick.
     pub(super) fn leave(&mut self, caller: &Caller, now: Instant) {
         self.queues.of(caller.kind).leave(&caller.id, now);
+    }
+
+    #[cfg(any(feature = "etcd", feature = "postgres"))]
+    pub(super) fn gave_up(&mut self, kind: Kind, since: Instant, now: Instant) {
+        self.queues.of(kind).gave_up(since, now);
     }
 
     /// Starts a caller that has been offered its turn, unless others have filled the window since.

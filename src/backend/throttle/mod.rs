@@ -19,18 +19,26 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-pub(crate) use self::{gate::Kind, window::Cost};
+pub(crate) use self::{gate::Kind, path::MIN_DELAY, window::Cost};
 use self::{
     gate::{Caller, Gate},
     path::{Path, Sample},
 };
 use crate::{
-    runtime::{Mutex, RandomSource},
+    runtime::{Environment, Mutex, RandomSource},
     types::{Key, NodeFailure, quorum},
 };
 
 /// How often queued callers are checked for the end of a pause or an outage.
 const TICK: Duration = Duration::from_millis(10);
+
+pub(crate) struct Limits {
+    /// The most reads in flight, or twice the most attempts.
+    pub(crate) ceiling: usize,
+    /// The bounds of the delay beyond which a reply is late. Callers that give up lower both.
+    pub(crate) min_delay: Duration,
+    pub(crate) max_delay: Duration,
+}
 
 /// Dropping this ends its task.
 pub(crate) struct Throttle(Arc<Shared>);
@@ -57,7 +65,10 @@ pub(crate) struct Slot(Arc<Flight>);
 
 struct Flight {
     shared: Arc<Shared>,
+    kind: Kind,
     cost: Cost,
+    /// When the call began.
+    since: Instant,
     sent: Instant,
     is_congested: bool,
     max_delay: Duration,
@@ -79,24 +90,24 @@ pub(crate) struct Share {
 }
 
 impl Throttle {
-    /// Returns the throttle and its task, which the caller must spawn.
-    pub(crate) fn new(
+    /// Spawns the throttle's task. `is_outage` returns whether too few of the `nodes` vote.
+    pub(crate) fn start(
         nodes: usize,
-        max_in_flight: usize,
-        node_timeout: Duration,
-        random: RandomSource,
+        limits: Limits,
         is_outage: Box<dyn Fn() -> bool + Send + Sync>,
-    ) -> (Self, impl Future<Output = ()> + use<>) {
-        let gate = Gate::new(max_in_flight, node_timeout, Instant::now());
+        environment: &Environment,
+    ) -> Self {
+        let gate = Gate::new(limits.ceiling, limits.max_delay, Instant::now());
         let shared = Arc::new(Shared {
             state: Mutex::new(State { gate, arrivals: 0, is_closed: false }),
-            paths: (0..nodes).map(|_| Mutex::default()).collect(),
+            paths: (0..nodes).map(|_| Mutex::new(Path::new(limits.min_delay))).collect(),
             is_outage,
-            random,
+            random: environment.random.clone(),
             needs_ticks: Notify::new(),
         });
         // The task's own handle closes the throttle if the runtime ends.
-        (Self(Arc::clone(&shared)), Self(shared).tick())
+        drop(environment.spawner.spawn(Self(Arc::clone(&shared)).tick()));
+        Self(shared)
     }
 
     /// Waits until `end` for a slot. `waited` is how long the call has already taken. Cancel safe.
@@ -109,19 +120,19 @@ impl Throttle {
         end: Instant,
     ) -> Option<Slot> {
         let now = Instant::now();
+        let since = now.checked_sub(waited).unwrap_or(now);
         // The last attempt of a wait shows the cause of an outage.
         let is_outage = now < end && kind.waits_for_quorum() && (self.0.is_outage)();
         let arrival = {
             let mut state = self.0.state.lock();
             if state.gate.try_start(kind, cost, is_outage, now) {
-                return Some(self.slot(&state, cost, now));
+                return Some(self.slot(&state, kind, cost, since, now));
             }
             state.arrivals = state.arrivals.wrapping_add(1);
             state.arrivals
         };
 
         tracing::trace!(lock = key.as_str(), ?kind, "request queued in the client");
-        let since = now.checked_sub(waited).unwrap_or(now);
         let caller = Caller { kind, cost, id: (key.clone(), arrival), since };
         // Boxed, because every acquisition would otherwise pay for the size of this future.
         Box::pin(timeout_at(end, self.wait_for_turn(caller))).await.ok()
@@ -129,29 +140,31 @@ impl Throttle {
 
     async fn wait_for_turn(&self, caller: Caller) -> Slot {
         let queued = Queued { shared: &self.0, caller };
-        let cost = queued.caller.cost;
+        let Caller { kind, cost, since, .. } = queued.caller;
         while let Some(offer) = queued.enqueue() {
             offer.await.ok();
             let now = Instant::now();
             let mut state = self.0.state.lock();
             if state.gate.accept(cost, now) {
-                return self.slot(&state, cost, now);
+                return self.slot(&state, kind, cost, since, now);
             }
         }
 
         let now = Instant::now();
         let mut state = self.0.state.lock();
         state.gate.window.start(cost, now);
-        self.slot(&state, cost, now)
+        self.slot(&state, kind, cost, since, now)
     }
 
-    fn slot(&self, state: &State, cost: Cost, sent: Instant) -> Slot {
+    fn slot(&self, state: &State, kind: Kind, cost: Cost, since: Instant, sent: Instant) -> Slot {
         let max_delay = state.gate.max_delay(sent);
         let is_congested = state.gate.window.is_congested(sent);
         let replies = Mutex::new(Replies { missing: quorum(self.0.paths.len()), latest: None });
         Slot(Arc::new(Flight {
             shared: Arc::clone(&self.0),
+            kind,
             cost,
+            since,
             sent,
             is_congested,
             max_delay,
@@ -267,7 +280,7 @@ impl Share {
         }
     }
 
-    fn answered(&mut self) {
+    pub(crate) fn answered(&mut self) {
         let Some(path) = self.flight.shared.paths.get(self.node) else { return };
         self.sample =
             Some(path.lock().answered(self.flight.sent, Instant::now(), self.flight.max_delay));
@@ -277,6 +290,14 @@ impl Share {
     pub(crate) fn timed_out(&mut self) {
         let Some(path) = self.flight.shared.paths.get(self.node) else { return };
         self.sample = path.lock().timed_out(self.flight.sent.elapsed(), self.flight.max_delay);
+    }
+
+    /// Records that the caller has given up, and that its request was therefore cancelled.
+    #[cfg(any(feature = "etcd", feature = "postgres"))]
+    pub(crate) fn cancelled(mut self) {
+        self.timed_out();
+        let Flight { shared, kind, since, .. } = &*self.flight;
+        shared.state.lock().gate.gave_up(*kind, *since, Instant::now());
     }
 }
 

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The least delay at which a node counts as fully loaded. Shorter ones also occur on an idle system,
-/// and that of a doubled window still stays within the default node timeout of 200 ms.
-const MIN_TARGET: Duration = Duration::from_millis(80);
+/// The least delay that can show an overload. Shorter ones also occur on an idle system, and twice this
+/// is still within the default node timeout of 200 ms.
+pub(crate) const MIN_DELAY: Duration = Duration::from_millis(80);
 /// The same latency in this many late rounds shows a longer round trip. The window has at least halved
 /// by then.
 const STEADY_ROUNDS: u32 = 3;
@@ -44,6 +44,7 @@ impl Sample {
 
 #[derive(Debug, Default)]
 pub(super) struct Path {
+    min_target: Duration,
     fastest: Option<Duration>,
     /// The round trip while the node appears to be more distant.
     longer: Option<Duration>,
@@ -57,6 +58,10 @@ pub(super) struct Path {
 }
 
 impl Path {
+    pub(super) fn new(min_target: Duration) -> Self {
+        Self { min_target, ..Self::default() }
+    }
+
     /// A delay beyond `max_delay` does harm.
     pub(super) fn answered(&mut self, sent: Instant, now: Instant, max_delay: Duration) -> Sample {
         let latency = now.duration_since(sent);
@@ -90,8 +95,8 @@ impl Path {
     fn sample(&self, latency: Duration, fastest: Duration, max_delay: Duration) -> Sample {
         let round_trip = self.longer.unwrap_or(fastest);
         // The jitter of a distant node is larger too.
-        let least_target = MIN_TARGET.max(fastest);
-        let target = MIN_TARGET.saturating_add(self.slack).min(max_delay).max(least_target);
+        let least_target = MIN_DELAY.max(fastest);
+        let target = self.min_target.saturating_add(self.slack).min(max_delay).max(least_target);
         let load = latency.saturating_sub(round_trip).div_duration_f64(target);
         Sample { round_trip, load, has_moved: false }
     }
@@ -100,7 +105,7 @@ impl Path {
         if delay > max_delay {
             self.slack = self.slack.div_f64(2.0);
         } else {
-            let excess = delay.saturating_sub(MIN_TARGET).saturating_sub(self.slack);
+            let excess = delay.saturating_sub(self.min_target).saturating_sub(self.slack);
             self.slack = self.slack.saturating_add(excess.div_f64(2.0));
         }
     }

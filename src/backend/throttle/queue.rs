@@ -107,8 +107,13 @@ impl<T> Queue<T> {
 
     /// Removes a caller that has timed out or was cancelled.
     pub(super) fn leave(&mut self, id: &Id, now: Instant) {
-        let Some(caller) = self.remove(id) else { return };
-        let waited = now.duration_since(caller.since);
+        if let Some(caller) = self.remove(id) {
+            self.gave_up(caller.since, now);
+        }
+    }
+
+    pub(super) fn gave_up(&mut self, since: Instant, now: Instant) {
+        let waited = now.duration_since(since);
         if waited >= MIN_PATIENCE {
             self.gave_up = Some((now, waited));
         }

@@ -205,6 +205,9 @@ impl Driver {
         match result {
             Ok((sent, results)) => {
                 for (request, rows) in batch.into_iter().zip(results) {
+                    if let Some(mut share) = request.share {
+                        share.answered();
+                    }
                     request.reply_to.send(Ok(Reply { rows, sent, is_repeated: false })).ok();
                 }
             }
@@ -243,6 +246,8 @@ impl Driver {
                 request.reply_to.send(Err(cause)).ok();
             } else if !request.reply_to.is_closed() && request.call.leave_queue() {
                 batch.push(request);
+            } else if let Some(share) = request.share {
+                share.cancelled();
             }
         }
 

@@ -46,6 +46,7 @@ use crate::{
         capacity::{Class, InFlight, Permit},
         headroom::Headroom,
         leased::health::{failed_attempt, unavailable},
+        throttle::Share,
     },
     runtime::{Clock, Moment, Mutex},
     types::{
@@ -166,6 +167,7 @@ struct Request {
     call: Call,
     reply_to: oneshot::Sender<Result<Reply, NodeFailure>>,
     _counted: Option<Permit>,
+    share: Option<Share>,
 }
 
 struct Queue {
@@ -227,6 +229,14 @@ impl Pool {
 
     /// Queues the call immediately. It is skipped if the receiver is dropped before its turn.
     pub(super) fn submit(&self, call: Call) -> oneshot::Receiver<Result<Reply, NodeFailure>> {
+        self.submit_with(call, None)
+    }
+
+    fn submit_with(
+        &self,
+        call: Call,
+        share: Option<Share>,
+    ) -> oneshot::Receiver<Result<Reply, NodeFailure>> {
         let [first, second, third] = &self.general;
         let (queue, class) = match call.queue {
             _ if call.is_reserved => (&self.reserved, Class::Renewal),
@@ -237,7 +247,7 @@ impl Pool {
 
         let (reply_to, reply) = oneshot::channel();
         let permit = Permit::take(&self.in_flight, class, usize::MAX);
-        queue.requests.send(Request { call, reply_to, _counted: permit }).ok();
+        queue.requests.send(Request { call, reply_to, _counted: permit, share }).ok();
         reply
     }
 
@@ -245,7 +255,16 @@ impl Pool {
     /// after a rejection, because another call may have aborted the shared transaction.
     ///
     /// The reply's `is_repeated` is set after a disconnection: the server may have run the call twice.
-    pub(super) async fn call(&self, mut call: Call) -> Result<Reply, NodeFailure> {
+    pub(super) async fn call(&self, call: Call) -> Result<Reply, NodeFailure> {
+        self.call_with(call, None).await
+    }
+
+    /// Like [`call`](Self::call), for an attempt that has passed the throttle.
+    pub(super) async fn call_with(
+        &self,
+        mut call: Call,
+        mut share: Option<Share>,
+    ) -> Result<Reply, NodeFailure> {
         // A call that is not for a lock, such as a probe, gets at least the client's node timeout.
         if call.lock.is_none() {
             call.timeout = call.timeout.max(self.connector.node_timeout);
@@ -260,7 +279,8 @@ impl Pool {
             let is_behind_others = in_flight > MAX_BATCH && !call.is_reserved;
             call.has_left_queue = is_behind_others.then(Arc::default);
 
-            let Ok(result) = timeout(outer_timeout, self.submit(call.clone())).await else {
+            let reply = self.submit_with(call.clone(), share.take());
+            let Ok(result) = timeout(outer_timeout, reply).await else {
                 // `Overloaded` promises that the call has not run, and never will.
                 if is_behind_others && !is_repeated && call.leave_queue() {
                     return Err(NodeFailure::Overloaded { in_flight });

@@ -15,7 +15,7 @@ use tokio::{
     sync::{Semaphore, SemaphorePermit, oneshot},
     time::{timeout, timeout_at},
 };
-use tracing::Instrument;
+use tracing::{Instrument, Span};
 
 use super::{
     backoff::Backoff,
@@ -183,7 +183,7 @@ impl Members {
         let queue_timeout = retry_for.max(RETRY_TIMEOUT);
         let (mut sender, receiver) = oneshot::channel::<Outcome<T>>();
 
-        let request = async move {
+        let request = async move |share: &mut Option<Share>| {
             let Ok(slot) = timeout(queue_timeout, members.slot(class)).await else {
                 tracing::debug!(?class, "request timed out while waiting for capacity");
                 return Err(
@@ -191,17 +191,17 @@ impl Members {
                 );
             };
             members.check_cluster()?;
-            let response = members.send(class, slot, end, call).await?;
+            let response = members.send(class, slot, share, end, call).await?;
             // Check again, because this reply may have revealed that its member belongs to another
             // cluster.
             members.check_cluster().map(|()| response)
         };
-        let request = request.in_current_span();
+        let span = Span::current();
         self.dispatcher.submit(async move {
             tokio::select! {
                 biased;
                 () = sender.closed() => share.into_iter().for_each(Share::cancelled),
-                result = request => {
+                result = request(&mut share).instrument(span) => {
                     if let Some(mut share) = share.take().filter(|_| result.is_ok()) {
                         share.answered();
                     }

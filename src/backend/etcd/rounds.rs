@@ -29,7 +29,7 @@ use super::{
     timing::{POLL_INTERVAL, RETRY_TIMEOUT},
 };
 use crate::{
-    backend::capacity::Permit,
+    backend::{capacity::Permit, throttle::Share},
     runtime::due_after,
     types::{NodeFailure, NodeOutcome, NodeReports},
 };
@@ -62,11 +62,13 @@ impl Members {
     /// Sends copies of `call` to one member after another, starting with the preferred one. Returns
     /// the first reply, whose member becomes the preferred one, or the failures of the last round.
     ///
-    /// Rounds are repeated until `end`. `slot` is the request's share of the capacity of `class`.
+    /// Rounds are repeated until `end`. `slot` is the request's share of the capacity of `class`, and
+    /// `share` that of the throttle.
     pub(super) async fn send<'a, T: Reply, F: Future<Output = Result<T, Error>>>(
         &'a self,
         class: Class,
         mut slot: Option<SemaphorePermit<'a>>,
+        share: &mut Option<Share>,
         end: Instant,
         call: impl Fn(Arc<Client>) -> F,
     ) -> Outcome<T> {
@@ -124,6 +126,10 @@ impl Members {
             // 4. Every member has failed. Wait for the next round, or for a late reply.
             if !failed_member.is_closed() {
                 self.outage_log.request_failed(&failed);
+            }
+            if in_flight.is_empty() {
+                // The backoff paces the retries, and the callers behind this one need the error.
+                *share = None;
             }
             let since = failing_since.get_or_insert(sent);
             let pause = self.pause(class, next_round, end, since);

@@ -25,8 +25,8 @@ use crate::{
         abandoned::Abandoned,
         headroom::Headroom,
         interface::{RecordKind, Unanswered},
-        leased::attempts::Attempts,
         leased::{
+            attempts::Attempts,
             health::{DRAIN_TIMEOUT, wait_for_member, wait_for_shutdown},
             renewal::Renewals,
         },
@@ -133,6 +133,7 @@ impl Session {
         self.shutdown.call_once(|| {
             // Holders must see the loss before their keys are deleted.
             self.renewals.shut_down();
+            self.attempts.close();
             self.members.backoff.disable();
             self.members.dispatcher.submit(Arc::clone(self).drain());
         });

@@ -240,6 +240,7 @@ impl Session {
         self.shutdown.call_once(|| {
             // Holders must see the loss before their locks are released.
             self.renewals.shut_down();
+            self.attempts.iter().for_each(Attempts::close);
             self.claims.abandon_all();
             // Make the releases skip their backoff. Closing the two trackers lets `wait` return
             // once they are empty.

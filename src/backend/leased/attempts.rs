@@ -28,6 +28,11 @@ impl Attempts {
         Self(Throttle::start(1, limits, Box::new(|| false), environment))
     }
 
+    /// Ends the throttle's task, and lets all callers proceed to their error.
+    pub(crate) fn close(&self) {
+        self.0.close();
+    }
+
     /// Waits for the turn of an attempt, whose call has `waited` so far. The result must accompany
     /// its request. It is `None` for `try_acquire`, which never queues here.
     pub(crate) async fn admit(

@@ -23,8 +23,8 @@ use crate::{
     backend::{
         headroom::Headroom,
         interface::{RecordKind, Unanswered},
-        leased::attempts::Attempts,
         leased::{
+            attempts::Attempts,
             health::{DRAIN_TIMEOUT, wait_for_shutdown},
             renewal::Renewals,
         },
@@ -168,6 +168,7 @@ impl Session {
         self.shutdown.call_once(|| {
             // Holders must see the loss before their rows are released.
             self.renewals.shut_down();
+            self.attempts.close();
             let this = Arc::clone(self);
             self.pool.connector.spawner.spawn(async move {
                 timeout(DRAIN_TIMEOUT, this.drain()).await.ok();

@@ -30,5 +30,6 @@ mod schedules;
 mod ledger;
 mod coverage;
 mod checker;
+mod overload;
 
 use test_support as support;

@@ -26,7 +26,6 @@ use super::{
     timing::{POLL_INTERVAL, RETRY_TIMEOUT},
 };
 use crate::{
-    backend::throttle::Share,
     backend::{
         headroom,
         leased::{
@@ -36,6 +35,7 @@ use crate::{
         loss::Expiring,
         metrics::Reason,
         slot_turns::SlotTurns,
+        throttle::Share,
     },
     runtime::{Moment, RandomSource, due_after},
     types::{

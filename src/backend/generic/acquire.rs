@@ -46,6 +46,21 @@ struct UnconfirmedClaim {
     error: AcquireError,
 }
 
+/// The throttle's share of an attempt that waits for a slot. Dropping this shows that its caller has given up.
+struct Unstarted(Option<Share>);
+
+impl Unstarted {
+    fn start(mut self) -> Option<Share> {
+        self.0.take()
+    }
+}
+
+impl Drop for Unstarted {
+    fn drop(&mut self) {
+        self.0.take().into_iter().for_each(Share::cancelled);
+    }
+}
+
 impl Session {
     /// Acquires the lock, waiting for up to `params.wait`. Adds the number of attempts and the time
     /// waited to an error.
@@ -269,13 +284,13 @@ impl Session {
             return Err(self.calls.congested(CALL_TIMEOUT));
         }
 
-        let mut share = None;
+        let mut unstarted = Unstarted(None);
         if let Some(attempts) = self.attempts.as_ref().filter(|_| !pacing.was_refused()) {
             let waited = params.wait.saturating_sub(time_left);
             let admitted = attempts.admit(claim.0.name(), params, waited).await;
             // If the renewals have left no room meanwhile, report that cause.
             self.renewals.headroom.check(params)?;
-            share = admitted.map_err(|_| self.calls.congested(CALL_TIMEOUT))?;
+            unstarted.0 = admitted.map_err(|_| self.calls.congested(CALL_TIMEOUT))?;
         }
 
         let reply_timeout = call_timeout(params);
@@ -299,6 +314,7 @@ impl Session {
         let headroom = Arc::clone(&self.renewals.headroom);
         let params = *params;
         let attempt = async move {
+            let mut share = unstarted.start();
             // Earlier calls may have used up the headroom while this one waited for a slot.
             headroom.check(&params)?;
             let attempt = request.attempt(&mut *tracked.lock().await?).await?;

@@ -27,13 +27,13 @@ use super::{
     session::Session,
 };
 use crate::{
-    backend::throttle::Share,
     backend::{
         interface::{Grant, INSPECT_ONLY, RecordKind},
         leased::{health::failed_attempt, timer::LeaseTimer},
         local_queue::Waiter,
         loss::Expiring,
         status::NodeState,
+        throttle::Share,
     },
     runtime::{Moment, due_after},
     types::{AcquireError, Answer, FencingToken, Key, LockParams, NodeFailure, millis},

@@ -11,6 +11,8 @@ mod path;
 mod window;
 mod queue;
 mod gate;
+#[cfg(test)]
+mod tests;
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -293,7 +295,6 @@ impl Share {
     }
 
     /// Records that the caller has given up, and that its request was therefore cancelled.
-    #[cfg(any(feature = "etcd", feature = "postgres"))]
     pub(crate) fn cancelled(mut self) {
         self.timed_out();
         let Flight { shared, kind, since, .. } = &*self.flight;

@@ -376,14 +376,14 @@ impl LockerBuilder {
 
     /// Sets the maximum number of acquire requests in flight to one node. Defaults to 1024.
     ///
-    /// The initial requests and the polls of waiting acquisitions each use at most a quarter of
-    /// this limit, and queue in the client beyond that. A `try_acquire` never queues. It fails with
+    /// This is a ceiling. Below it, the client adapts the number of its attempts and reads to the
+    /// nodes' latency, and queues the other calls. Those attempts use at most half of the limit.
+    /// A `try_acquire` never queues. It fails with
     /// [`NodeFailure::Overloaded`](crate::NodeFailure::Overloaded) at the limit, and with
     /// `Contended` if a quarter of the limit is in flight for the same name.
     ///
     /// Renewals, releases and other requests on held locks each have a separate limit of the same
-    /// size. So do reads, such as `holder`, whose limit is at least 128, and which queue beyond it.
-    /// Raise the limit for high throughput over long round trips.
+    /// size. Raise the limit for high throughput over long round trips.
     pub fn max_in_flight(mut self, max_in_flight: usize) -> Self {
         self.max_in_flight = max_in_flight;
         self

@@ -6,7 +6,6 @@ use futures::FutureExt;
 use tracing::Instrument;
 
 use super::{Locker, check_runtime};
-use crate::client::guard::enclosing;
 use crate::{
     backend::{
         interface::{Grant, Pending},
@@ -14,13 +13,13 @@ use crate::{
         status::{NodeEvents, NodeStatus, StatusReceiver},
     },
     client::guard::{
-        Guard, LockGuard,
+        Guard, LockGuard, enclosing,
         fenced_guard::FencedGuard,
         spans::{AcquireSpan, IfHeld},
     },
     types::{
         AcquireError, Defaults, LockOptions, LockParams, OptionsError, RawKeyError, check_name,
-        options::AtLimit, options::Precedence,
+        options::{AtLimit, Precedence},
     },
 };
 

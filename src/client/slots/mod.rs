@@ -14,7 +14,8 @@ use crate::{
         slot_turns::SlotTurns,
     },
     types::{
-        AcquireError, LockParams, OptionsError, options::Precedence, options::check_count,
+        AcquireError, LockParams, OptionsError,
+        options::{Precedence, check_count},
         resource::check_stem,
     },
 };

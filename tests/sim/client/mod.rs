@@ -8,4 +8,5 @@ mod shared;
 mod leader;
 mod jobs;
 mod bursts;
+mod overload;
 mod signals;

@@ -43,13 +43,15 @@ use super::{
     batch::{Limits, await_results, blocked_lock, fail_all, is_in_doubt, is_probe, renewal_limit},
 };
 use crate::{
-    backend::headroom::Headroom,
-    backend::postgres::{
-        abandoned::{Label, Terminations},
-        connection::{Connection, Rows},
-        connector::Connector,
+    backend::{
+        headroom::Headroom,
+        postgres::{
+            abandoned::{Label, Terminations},
+            connection::{Connection, Rows},
+            connector::Connector,
+        },
+        relogin::Relogins,
     },
-    backend::relogin::Relogins,
     runtime::{Clock, Moment, due_after},
     types::NodeFailure,
 };

@@ -6,7 +6,6 @@ use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use tokio::time::timeout_at;
 
 use crate::{
-    backend::throttle::Kind,
     backend::{
         interface::PolledLock,
         redis::{
@@ -17,6 +16,7 @@ use crate::{
             },
             quorum::Quorum,
         },
+        throttle::Kind,
     },
     runtime::{Moment, due_after},
     types::{

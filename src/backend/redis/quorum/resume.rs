@@ -9,11 +9,13 @@ use tokio::{sync::oneshot, time::timeout};
 
 use super::{Quorum, claim::Claim, decision::decide};
 use crate::{
-    backend::redis::{
-        driver::{NodeDriver, Reading, Release, ReleaseKind},
-        safety::{Ended, tally::Decision},
+    backend::{
+        redis::{
+            driver::{NodeDriver, Reading, Release, ReleaseKind},
+            safety::{Ended, tally::Decision},
+        },
+        throttle::Slot,
     },
-    backend::throttle::Slot,
     runtime::Moment,
     types::{
         Answer, Key, LockParams, NodeFailure, NodeOutcome, NodeReports, Origin, OwnerId, TicketId,

@@ -15,7 +15,6 @@ use futures::StreamExt;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    backend::throttle::Kind,
     backend::{
         interface::RecordKind,
         loss::Expiring,
@@ -25,6 +24,7 @@ use crate::{
             quorum::{Quorum, lease::Lease, round::Round},
             safety::tally::Tally,
         },
+        throttle::Kind,
     },
     runtime::Moment,
     types::{

@@ -4,15 +4,17 @@ use std::time::Duration;
 
 use super::Lease;
 use crate::{
-    backend::redis::{
-        driver::ReleaseKind,
-        quorum::{Quorum, acquiring::ALL_NODES, round::Round},
-        safety::{
-            Reply, Request,
-            tally::{Ownership, Tally},
+    backend::{
+        redis::{
+            driver::ReleaseKind,
+            quorum::{Quorum, acquiring::ALL_NODES, round::Round},
+            safety::{
+                Reply, Request,
+                tally::{Ownership, Tally},
+            },
         },
+        throttle::Slot,
     },
-    backend::throttle::Slot,
     runtime::Moment,
     types::{
         Answer, DetachError, Key, NodeFailure, NodeOutcome, OwnerId, Ticket, TicketId, blocking,

@@ -1,0 +1,242 @@
+//! Many clients with default settings, on servers and links that they can overload.
+
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use quorumlock::{
+    FencedGuard, Locker, RunError, Schedule,
+    sim::{LinkFaults, SimCluster},
+};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    fixture::{connect, new_cluster, process, set_round_trip, succeed, timed},
+    logs::Logs,
+    support::{
+        load::{Call, Load},
+        timing::{HOUR, MS, SECS},
+    },
+};
+
+/// The calls of `run` per second that a [`slow_cluster`] serves without batches.
+const CAPACITY: u32 = 100;
+
+async fn slow_cluster(nodes: usize, clients: usize) -> (SimCluster, Vec<Locker>) {
+    let cluster = new_cluster(nodes);
+    let mut lockers = Vec::new();
+    for _ in 0..clients {
+        lockers.push(connect(&cluster).await);
+    }
+    (0..nodes).for_each(|node| cluster.limit_speed(node, Duration::from_micros(500)));
+    (cluster, lockers)
+}
+
+/// Offers half the capacity, and checks that the service is normal after 10 s.
+async fn assert_recovery(load: &mut Load) {
+    load.offer(CAPACITY / 2, 10).await;
+    let mut outcomes = load.offer(CAPACITY / 2, 2).await;
+    assert!(outcomes.errors.is_empty() && outcomes.latencies.len() >= 95, "{outcomes:?}");
+    assert!(outcomes.median() < MS(50), "{outcomes:?}");
+    assert_eq!(load.lost_locks(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn service_recovers_from_a_stall() {
+    let (cluster, clients) = slow_cluster(3, 20).await;
+    let mut load = Load::new(clients, Call::Run, HOUR).await;
+    (0..3).for_each(|node| cluster.freeze(node));
+    load.offer(CAPACITY / 2, 3).await;
+    (0..3).for_each(|node| cluster.thaw(node));
+    assert_recovery(&mut load).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn service_recovers_from_a_spike() {
+    let (_cluster, clients) = slow_cluster(1, 20).await;
+    let mut load = Load::new(clients, Call::Run, SECS(1)).await;
+    load.offer(10 * CAPACITY, 3).await;
+    assert_recovery(&mut load).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_of_many_clients_cost_no_held_lock() {
+    let (_cluster, clients) = slow_cluster(1, 50).await;
+    let mut load = Load::new(clients, Call::Run, HOUR).await;
+    load.offer(3 * CAPACITY, 5).await;
+    let outcomes = load.offer(3 * CAPACITY, 10).await;
+    assert!(outcomes.successes > 600, "{}", outcomes.successes);
+    assert_eq!(load.lost_locks(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn simultaneous_bursts_of_many_clients_cost_no_held_lock() {
+    let (_cluster, clients) = slow_cluster(1, 30).await;
+    let mut load = Load::new(clients, Call::Run, HOUR).await;
+    let outcomes = load.burst(1_500).await;
+    assert!(outcomes.errors.is_empty(), "{:?}", outcomes.errors);
+    assert_eq!(load.lost_locks(), 0);
+}
+
+/// Returns the percentage of the capacity that callers with a timeout of 1 s get at `factor` times that.
+async fn served(nodes: usize, clients: usize, call: Call, factor: f64) -> usize {
+    let (_cluster, lockers) = slow_cluster(nodes, clients).await;
+    let mut load = Load::new(lockers, call, HOUR).await;
+    load.keep_busy(clients.max(8), 3).await;
+    let capacity = load.keep_busy(0, 5).await.successes;
+    drop(load);
+
+    let (_cluster, lockers) = slow_cluster(nodes, clients).await;
+    let mut load = Load::new(lockers, call, SECS(1)).await;
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a small number")]
+    let offered = (capacity as f64 / 5.0 * factor) as u32;
+    load.offer(offered, 5).await;
+    let outcomes = load.offer(offered, 5).await;
+    assert_eq!(load.lost_locks(), 0);
+    100 * outcomes.successes / capacity
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_with_a_timeout_get_most_of_the_capacity() {
+    let percent = served(1, 1, Call::Run, 3.0).await;
+    assert!(percent >= 80, "{percent}%");
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn every_kind_of_call_gets_most_of_the_capacity() {
+    // A debug build takes too long for more than one of these per call.
+    let loads = [(3, 1.5), (1, 10.0)];
+    for (index, call) in Call::ALL.into_iter().enumerate() {
+        let selected = if cfg!(debug_assertions) { &loads[index % 2..=index % 2] } else { &loads };
+        for &(nodes, factor) in selected {
+            let percent = served(nodes, 20, call, factor).await;
+            assert!(percent >= 60, "{call:?} on {nodes} nodes at {factor}: {percent}%");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn overload_is_named_and_starves_no_recipe() {
+    let (_cluster, clients) = slow_cluster(1, 1).await;
+    let locker = clients[0].clone();
+    let leader = locker.acquire("outer").await.unwrap();
+    let impatient = locker.with_options(quorumlock::LockOptions::new().wait_timeout(SECS(1)));
+    let mut load = Load::new(vec![impatient], Call::Run, HOUR).await;
+    let logs = Logs::default();
+    let _logging = logs.capture_warnings();
+    load.offer(10 * CAPACITY, 2).await;
+
+    let recipes = async {
+        for _ in 0..5 {
+            let nested = leader.run(timeout(MS(500), locker.run("inner", succeed))).await;
+            nested.unwrap().unwrap().unwrap();
+            timeout(MS(500), locker.lead_with("leader", async |_| ())).await.unwrap().unwrap();
+        }
+        let (sender, mut runs) = tokio::sync::mpsc::unbounded_channel();
+        let job = async |_: &FencedGuard, _| sender.send(());
+        tokio::select! {
+            _ = locker.schedule("job", Schedule::every(SECS(2)), job) => panic!("the job ended"),
+            _ = runs.recv() => {}
+        }
+    };
+    let (outcomes, finished) = join(load.offer(10 * CAPACITY, 8), timeout(SECS(8), recipes)).await;
+    finished.unwrap();
+    assert!(
+        outcomes.errors.keys().all(|error| error.contains("overloaded")),
+        "{:?}",
+        outcomes.errors
+    );
+    assert!(logs.take().iter().all(|warning| warning.contains("more calls arrive than")));
+}
+
+fn long_name(number: usize) -> String {
+    format!("{number:0200}")
+}
+
+#[tokio::test(start_paused = true)]
+async fn burst_on_a_slow_link_is_served_and_costs_no_lock() {
+    for (bytes_per_second, round_trip) in [(125_000, 2), (125_000, 60)] {
+        let cluster = new_cluster(3);
+        let (process, locker) = process(&cluster).await;
+        set_round_trip(&cluster, &process, round_trip);
+        let unrelated = locker.acquire("unrelated").await.unwrap();
+        process.limit_upload(bytes_per_second);
+
+        let calls = (0..300).map(async |number| locker.run(&long_name(number), succeed).await);
+        assert_eq!(join_all(calls).await, vec![Ok(7); 300], "{round_trip} ms");
+        assert!(!unrelated.is_lost());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_on_a_slow_link_fail_neither_themselves_nor_a_detach() {
+    let cluster = new_cluster(3);
+    let (process, locker) = process(&cluster).await;
+    let guards =
+        join_all((0..10).map(async |n| locker.acquire(&format!("r{n}")).await.unwrap())).await;
+    process.limit_upload(375_000);
+
+    let reads = join_all((0..300).map(async |number| locker.holder(&long_name(number)).await));
+    let detaches = join_all(guards.into_iter().map(|guard| guard.detach(HOUR)));
+    let (holders, tickets) = join(reads, detaches).await;
+    assert_eq!(holders, vec![Ok(None); 300]);
+    assert!(tickets.iter().all(Result::is_ok), "{tickets:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn stampede_on_one_name_does_not_delay_another() {
+    let cluster = new_cluster(3);
+    let _held = connect(&cluster).await.acquire("held").await.unwrap();
+    let (process, locker) = process(&cluster).await;
+    set_round_trip(&cluster, &process, 20);
+
+    let stampede: Vec<_> = (0..2_000)
+        .map(|_| locker.clone())
+        .map(|locker| {
+            tokio::spawn(
+                async move { locker.try_run("held", async |_| Ok::<_, RunError>(())).await },
+            )
+        })
+        .collect();
+    sleep(MS(1)).await;
+    let (guard, took) = timed(locker.acquire("other")).await;
+    assert!(guard.is_ok() && took <= MS(2 * 20), "{took:?}");
+    assert!(join_all(stampede).await.into_iter().all(|skipped| skipped.unwrap() == Ok(None)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn outage_does_not_call_a_healthy_node_overloaded() {
+    let cluster = new_cluster(3);
+    let locker =
+        connect(&cluster).await.with_options(quorumlock::LockOptions::new().wait_timeout(SECS(1)));
+    (0..2).for_each(|node| cluster.crash(node));
+    sleep(MS(10)).await;
+
+    let before = cluster.operations();
+    let (results, took) =
+        timed(join_all((0..500).map(async |n| locker.acquire(&format!("r{n}")).await))).await;
+    assert!(took <= MS(1_010), "{took:?}");
+    assert!(cluster.operations() - before < 200);
+    for result in results {
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains("unavailable") && !error.contains("overloaded"), "{error}");
+    }
+}
+
+/// Returns the calls per second of 50 tasks, once their link has had this one-way latency for 5 s.
+async fn throughput_after_a_change(nodes: usize, link: LinkFaults) -> usize {
+    let cluster = new_cluster(nodes);
+    let (process, locker) = process(&cluster).await;
+    let mut load = Load::new(vec![locker], Call::Run, HOUR).await;
+    (0..nodes).for_each(|node| process.set_link(node, link));
+    load.keep_busy(50, 5).await;
+    load.keep_busy(0, 5).await.successes / 5
+}
+
+#[tokio::test(start_paused = true)]
+async fn distance_and_jitter_are_not_mistaken_for_an_overload() {
+    // A call takes two round trips, so 50 tasks can make 167, 50 and about 250 per second.
+    assert!(throughput_after_a_change(3, LinkFaults::latency(75, 75)).await >= 160);
+    assert!(throughput_after_a_change(1, LinkFaults::latency(250, 250)).await >= 45);
+    assert!(throughput_after_a_change(1, LinkFaults::latency(5, 70)).await >= 150);
+}

@@ -1,11 +1,11 @@
-//! Draws the report's SVG chart.
+//! Draws the report's SVG charts.
 
 use plotters::{coord::Shift, prelude::*};
 
 use crate::{
     dataset::{Dataset, OURS},
     error::Failure,
-    timeline,
+    overload, timeline,
     uncontended::count,
 };
 
@@ -100,6 +100,50 @@ pub fn timeline(data: &Dataset) -> Svg {
                 [index, index + 1].map(|edge| (edge as f64 * bucket, percent))
             });
             chart.draw_series(LineSeries::new(steps, colour(kind.name()).stroke_width(2)))?;
+        }
+        Ok(())
+    })
+}
+
+/// Returns `None` if the scenario was not measured in full.
+pub fn overload(data: &Dataset) -> Svg {
+    use overload::{KINDS, NAME, OFFERED, SERVED, setting};
+
+    let mut lines = Vec::new();
+    for kind in KINDS {
+        let mut points = Vec::new();
+        for offered in OFFERED {
+            let Some(served) = data.median(NAME, &setting(offered), SERVED, kind.name()) else {
+                return Ok(None);
+            };
+            points.push((f64::from(offered), served));
+        }
+        lines.push((points, colour(kind.name())));
+    }
+
+    let points = || lines.iter().flat_map(|(points, _)| points);
+    let max_offered = points().map(|(offered, _)| *offered).fold(0.0, f64::max);
+    let max_served = points().map(|(_, served)| *served).fold(0.0, f64::max);
+    let title = "Calls served within 1 s: 50 clients on three slow Redis servers";
+    let legend = KINDS.map(|kind| (kind.name(), colour(kind.name())));
+    canvas(title, 440, &legend, |area| {
+        let mut chart = ChartBuilder::on(area)
+            .x_label_area_size(52)
+            .y_label_area_size(64)
+            .build_cartesian_2d(0.0..max_offered * 1.03, 0.0..max_served * 1.15)?;
+        chart
+            .configure_mesh()
+            .disable_mesh()
+            .label_style(FONT)
+            .x_desc("Calls offered per second")
+            .y_desc("Calls served per second")
+            .x_label_formatter(&|calls| format!("{calls:.0}"))
+            .y_label_formatter(&|calls| format!("{calls:.0}"))
+            .draw()?;
+        for (points, colour) in &lines {
+            chart.draw_series(LineSeries::new(points.iter().copied(), colour.stroke_width(2)))?;
+            chart
+                .draw_series(points.iter().map(|point| Circle::new(*point, 4, colour.filled())))?;
         }
         Ok(())
     })

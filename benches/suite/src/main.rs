@@ -35,6 +35,7 @@ mod locker;
 mod machine;
 mod measure;
 mod network;
+mod overload;
 mod plan;
 mod postgres;
 mod previous;
@@ -71,6 +72,7 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     (failing::NAME, failing::run),
     (contention::NAME, contention::run),
     (bursts::NAME, bursts::run),
+    (overload::NAME, overload::run),
     (held_locks::NAME, held_locks::run),
     (postgres::NAME, postgres::run),
     (stores::NAME, stores::run),

@@ -1,4 +1,4 @@
-//! Generates `benchmarks.md` and its chart, omitting the parts that were not measured.
+//! Generates `benchmarks.md` and its charts, omitting the parts that were not measured.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,6 +21,7 @@ mod quorum;
 mod tables;
 
 const CHART: &str = "benchmarks-timeline.svg";
+const OVERLOAD_CHART: &str = "benchmarks-overload.svg";
 const HEAD: &str = "\
 # Benchmarks
 
@@ -35,13 +36,18 @@ Figures are medians. Ratios and the first table add the range over all rounds, a
 /// Returns every table that was measured, including those that the page omits.
 pub fn all_tables(data: &Dataset) -> Vec<String> {
     let tables = tables::PUBLISHED.iter().chain(tables::PRINTED).map(|table| table.render(data));
-    tables.chain([faults::full_table(data)]).flatten().collect()
+    tables.chain([tables::OVERLOAD.render(data), faults::full_table(data)]).flatten().collect()
 }
 
 pub fn write(data: &Dataset, runs: &[Run], out: &Path) -> Result<(), Failure> {
     let timeline =
         charts::timeline(data)?.map(|svg| fs::write(out.join(CHART), svg)).transpose()?;
     let timeline = timeline.map(|()| format!("![Acquisitions during a node restart]({CHART})"));
+
+    let overload = charts::overload(data)?;
+    let overload = overload.map(|svg| fs::write(out.join(OVERLOAD_CHART), svg)).transpose()?;
+    let overload =
+        overload.map(|()| format!("![Calls served against calls offered]({OVERLOAD_CHART})"));
 
     let comparison = quorum::table(data);
     let one_or_more = [
@@ -55,6 +61,8 @@ pub fn write(data: &Dataset, runs: &[Run], out: &Path) -> Result<(), Failure> {
         Some(HEAD.to_owned()),
         section("One node against a quorum", &one_or_more),
         section("Faults", &[faults::section(data)]),
+        tables::OVERLOAD.render(data),
+        overload,
     ];
     blocks.extend(tables::PUBLISHED.iter().map(|table| table.render(data)));
     blocks.push(section("Other deployments and backends", &backends::section(data)));

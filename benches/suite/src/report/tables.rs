@@ -10,7 +10,7 @@ use crate::{
     deployments, failing, held_locks, latency,
     locker::Kind,
     measure::{P50, PAIRS, SERVER_CPU},
-    network,
+    network, overload,
     postgres::{self, ADVISORY, HANDOFFS},
     round_trips::{self, ROUND_TRIPS},
     sharding, stores, uncontended,
@@ -53,7 +53,21 @@ const CONTENTION: &[Column] = &[
     Of(WAIT_P99, RSLOCK),
 ];
 
-/// The tables of `benchmarks.md`.
+pub const OVERLOAD: Table = Table {
+    scenarios: &[overload::NAME],
+    title: "Overload",
+    about: "50 clients with default settings start pairs on new names at a steady rate, whether or not \
+         earlier ones have ended, and give up on each after 1 s. A proxy slows each of three servers to \
+         150 µs per command argument, so that they are the limit. The figures are the pairs that \
+         succeed per second, after 4 s of that load. quorumlock's requests have more arguments than \
+         rslock's, because they also fence and queue.",
+    columns: &[
+        Named("quorumlock", overload::SERVED, OURS),
+        Named("rslock", overload::SERVED, RSLOCK),
+    ],
+};
+
+/// The other tables of `benchmarks.md`.
 pub const PUBLISHED: &[Table] = &[
     Table {
         scenarios: &[network::NAME],

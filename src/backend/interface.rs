@@ -8,7 +8,7 @@
 //! 4. A completion record is visible to every later holder of the lock until the record expires.
 //! 5. An `inspect_only` client stores nothing, and its acquisitions fail with [`INSPECT_ONLY`].
 //!
-//! The client validates names and keys before it passes them to a backend.
+//! The client validates names, keys and identities before it passes them to a backend.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -167,9 +167,11 @@ impl<T: Locks + JobRecords + Administration> Backend for T {}
 
 /// Acquires and reads locks.
 pub(crate) trait Locks: Send + Sync {
+    /// The lock stores `identity`, which only names its holder. The owner ID alone proves ownership.
     fn acquire<'a>(
         &'a self,
         name: &'a str,
+        identity: &'a Arc<str>,
         params: &'a LockParams,
         is_fenced: bool,
     ) -> Pending<'a, Grant>;
@@ -181,10 +183,11 @@ pub(crate) trait Locks: Send + Sync {
     fn acquire_slot<'a>(
         &'a self,
         name: &'a str,
+        identity: &'a Arc<str>,
         params: &'a LockParams,
         _turns: &'a SlotTurns,
     ) -> Pending<'a, Grant> {
-        self.acquire(name, params, false)
+        self.acquire(name, identity, params, false)
     }
 
     /// Makes one attempt to swap a detached lock for a fenced lock of `owner`. An attempt that fails
@@ -193,6 +196,7 @@ pub(crate) trait Locks: Send + Sync {
         &'a self,
         ticket: &'a Ticket,
         owner: OwnerId,
+        identity: &'a Arc<str>,
         left: Duration,
         params: &'a LockParams,
     ) -> Pending<'a, Grant, ResumeError>;

@@ -1,6 +1,11 @@
 //! Lock names and their keys.
 
-use std::{fmt, sync::Arc};
+use std::{
+    cmp::Ordering,
+    fmt,
+    hash::{Hash, Hasher},
+    sync::Arc,
+};
 
 use super::options::OptionsError;
 
@@ -35,12 +40,17 @@ impl Resource {
     /// `lock_key` must end with `name`.
     pub(crate) fn new(lock_key: Key, name: &str) -> Result<Self, OptionsError> {
         check_name(name)?;
-        let name_at = lock_key.0.len().saturating_sub(name.len());
+        let name_at = lock_key.as_str().len().saturating_sub(name.len());
         Ok(Self { lock_key, name_at })
     }
 
+    /// See [`Key::with_identity`].
+    pub(crate) fn with_identity(self, identity: &Arc<str>) -> Self {
+        Self { lock_key: self.lock_key.with_identity(identity), ..self }
+    }
+
     pub(crate) fn name(&self) -> &str {
-        self.lock_key.0.get(self.name_at..).unwrap_or_default()
+        self.lock_key.as_str().get(self.name_at..).unwrap_or_default()
     }
 
     /// The key that is set on each node while the resource is locked.
@@ -56,26 +66,88 @@ impl fmt::Debug for Resource {
 }
 
 /// A key on a node, including its prefix. Cheap to clone.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Key(Arc<str>);
+#[derive(Clone)]
+pub struct Key(Parts);
+
+#[derive(Clone)]
+enum Parts {
+    Plain(Arc<str>),
+    /// Behind a thin pointer, so that a key is no larger than its text's pointer.
+    WithIdentity(Arc<WithIdentity>),
+}
+
+struct WithIdentity {
+    text: Arc<str>,
+    identity: Arc<str>,
+}
 
 impl Key {
     /// Creates a key, for driving a [`Node`](crate::node::Node) directly.
     #[must_use]
     pub fn new(name: &str) -> Self {
-        Self(Arc::from(name))
+        Self(Parts::Plain(Arc::from(name)))
     }
 
     /// Returns the full key.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        &self.0
+        self.text()
+    }
+
+    /// Returns an equal key whose operations store and compare `identity` instead of the client's.
+    ///
+    /// Every operation of an owner names a clone of its key, so none can lack the identity, not even
+    /// a release that outlives its caller.
+    pub(crate) fn with_identity(&self, identity: &Arc<str>) -> Self {
+        let parts = WithIdentity { text: Arc::clone(self.text()), identity: Arc::clone(identity) };
+        Self(Parts::WithIdentity(Arc::new(parts)))
+    }
+
+    /// Returns `None` if the key's operations use the client's identity.
+    pub(crate) fn identity(&self) -> Option<&str> {
+        match &self.0 {
+            Parts::Plain(_) => None,
+            Parts::WithIdentity(parts) => Some(&parts.identity),
+        }
+    }
+
+    fn text(&self) -> &Arc<str> {
+        match &self.0 {
+            Parts::Plain(text) => text,
+            Parts::WithIdentity(parts) => &parts.text,
+        }
+    }
+}
+
+impl PartialEq for Key {
+    fn eq(&self, other: &Self) -> bool {
+        self.text() == other.text()
+    }
+}
+
+impl Eq for Key {}
+
+impl PartialOrd for Key {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Key {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.text().cmp(other.text())
+    }
+}
+
+impl Hash for Key {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.text().hash(state);
     }
 }
 
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.0, f)
+        fmt::Debug::fmt(self.text(), f)
     }
 }
 
@@ -91,6 +163,14 @@ mod tests {
             check_name(&"x".repeat(MAX_LEN + 1)),
             Err(OptionsError::ResourceTooLong { len: 1025, max: 1024 })
         ));
+    }
+
+    #[test]
+    fn identity_neither_distinguishes_nor_enlarges_keys() {
+        let plain = Key::new("k");
+        let named = plain.with_identity(&"request-1".into());
+        assert_eq!((&named, named.identity()), (&plain, Some("request-1")));
+        assert_eq!(size_of::<Key>(), size_of::<Arc<str>>());
     }
 
     #[test]

@@ -55,6 +55,7 @@ impl EtcdBackend {
     fn lock<'a>(
         &'a self,
         name: &'a str,
+        identity: &'a Arc<str>,
         params: &'a LockParams,
         brief: Option<Brief<'a>>,
     ) -> Pending<'a, Grant> {
@@ -64,7 +65,7 @@ impl EtcdBackend {
             }
             let params = LockParams { ttl: rounding::lock_ttl(params.ttl), ..*params };
             let refused = |cause| unavailable(self.0.members.report(&cause));
-            let acquire = |params| self.0.acquire(name, params, brief);
+            let acquire = |params| self.0.acquire(name, identity, params, brief);
             let claim = self.0.renewals.headroom.admit(name, params, refused, acquire).await?;
             Ok(hold(claim, name))
         }))
@@ -84,20 +85,23 @@ impl Locks for EtcdBackend {
     fn acquire<'a>(
         &'a self,
         name: &'a str,
+        identity: &'a Arc<str>,
         params: &'a LockParams,
         _is_fenced: bool,
     ) -> Pending<'a, Grant> {
-        self.lock(name, params, None)
+        self.lock(name, identity, params, None)
     }
 
     fn acquire_slot<'a>(
         &'a self,
         name: &'a str,
+        identity: &'a Arc<str>,
         params: &'a LockParams,
         turns: &'a SlotTurns,
     ) -> Pending<'a, Grant> {
         self.lock(
             name,
+            identity,
             params,
             params.shortened_to(rounding::MIN_LOCK_TTL).map(|params| Brief { params, turns }),
         )
@@ -107,6 +111,7 @@ impl Locks for EtcdBackend {
         &'a self,
         ticket: &'a Ticket,
         owner: OwnerId,
+        identity: &'a Arc<str>,
         _: Duration,
         params: &'a LockParams,
     ) -> Pending<'a, Grant, ResumeError> {
@@ -115,7 +120,8 @@ impl Locks for EtcdBackend {
                 return Err(AcquireError::from(INSPECT_ONLY).into());
             }
             let params = LockParams { ttl: rounding::lock_ttl(params.ttl), ..*params };
-            let resumed = self.0.renewals.while_open(self.0.resume(ticket, owner, params).map(Ok));
+            let resumed =
+                self.0.renewals.while_open(self.0.resume(ticket, owner, identity, params).map(Ok));
             Ok(hold(resumed.await??, &ticket.name))
         })
     }

@@ -63,6 +63,8 @@ pub(super) struct Claim {
     pub(super) lease: Arc<Lease>,
     pub(super) session: Arc<Session>,
     pub(super) owner: OwnerId,
+    /// The value of the key.
+    pub(super) identity: Arc<str>,
     /// The member that created the key.
     pub(super) reports: NodeReports,
     /// The prefix of all keys in the queue.
@@ -80,11 +82,12 @@ impl Session {
     pub(super) async fn acquire(
         self: &Arc<Self>,
         name: &str,
+        identity: &Arc<str>,
         params: LockParams,
         brief: Option<Brief<'_>>,
     ) -> Result<Claim> {
         let called = self.clock.now();
-        let acquired = self.acquire_until(name, params, brief, called).await;
+        let acquired = self.acquire_until(name, identity, params, brief, called).await;
         acquired.map_err(|error| error.waited(self.clock.now().since(called)))
     }
 
@@ -97,6 +100,7 @@ impl Session {
     async fn acquire_until(
         self: &Arc<Self>,
         name: &str,
+        identity: &Arc<str>,
         params: LockParams,
         mut brief: Option<Brief<'_>>,
         called: Moment,
@@ -122,10 +126,15 @@ impl Session {
             // The brief lease is used only once, because the members may be too slow to keep it alive.
             let claim = match brief.take() {
                 Some(brief) => {
-                    Box::pin(self.attempt_with_brief_lease(name, brief, params, called, until))
+                    Box::pin(
+                        self.attempt_with_brief_lease(name, identity, brief, params, called, until),
+                    )
+                    .await?
+                }
+                None => {
+                    Box::pin(self.attempt_until_accepted(name, identity, params, called, until))
                         .await?
                 }
-                None => Box::pin(self.attempt_until_accepted(name, params, called, until)).await?,
             };
             if let Some(claim) = claim {
                 return Ok(claim);
@@ -148,12 +157,14 @@ impl Session {
     async fn attempt_with_brief_lease(
         self: &Arc<Self>,
         name: &str,
+        identity: &Arc<str>,
         brief: Brief<'_>,
         full: LockParams,
         called: Moment,
         until: Moment,
     ) -> Result<Option<Claim>> {
-        let Some(first) = self.attempt_until_accepted(name, brief.params, called, until).await?
+        let Some(first) =
+            self.attempt_until_accepted(name, identity, brief.params, called, until).await?
         else {
             return Ok(None);
         };
@@ -169,6 +180,7 @@ impl Session {
     pub(super) async fn new_claim(
         self: &Arc<Self>,
         name: &str,
+        identity: &Arc<str>,
         owner: OwnerId,
         params: LockParams,
         limit: Duration,
@@ -189,6 +201,7 @@ impl Session {
             lease,
             session: Arc::clone(self),
             owner,
+            identity: Arc::clone(identity),
             reports: NodeReports::new(Vec::new()),
             queue,
             key,
@@ -205,6 +218,7 @@ impl Session {
     async fn attempt_until_accepted(
         self: &Arc<Self>,
         name: &str,
+        identity: &Arc<str>,
         params: LockParams,
         called: Moment,
         until: Moment,
@@ -212,7 +226,7 @@ impl Session {
         let mut failing_since = None;
         loop {
             let is_retry = failing_since.is_some();
-            let attempted = self.attempt(name, params, called, until, is_retry).await;
+            let attempted = self.attempt(name, identity, params, called, until, is_retry).await;
             let left = until.since(self.clock.now());
             // Only `NoQuorum` is retried. It covers both failed and refused requests.
             let Err(error @ AcquireError::NoQuorum(_)) = &attempted else { return attempted };
@@ -242,6 +256,7 @@ impl Session {
     async fn attempt(
         self: &Arc<Self>,
         name: &str,
+        identity: &Arc<str>,
         params: LockParams,
         called: Moment,
         until: Moment,
@@ -257,7 +272,8 @@ impl Session {
         let throttled_claim = async {
             let admitted = self.attempts.admit(name, &params, waited).await;
             let share = admitted.map_err(|overloaded| self.unsent(&overloaded))?;
-            self.new_claim(name, owner, params, until.since(self.clock.now()), share).await
+            self.new_claim(name, identity, owner, params, until.since(self.clock.now()), share)
+                .await
         };
         // Fail if other acquisitions use up the headroom while this one waits for its lease. If the
         // request for the lease was already sent, that lease has no key and expires.
@@ -356,7 +372,7 @@ impl Claim {
     /// Builds the transaction that creates the key. If an earlier copy has done so, it reads that key instead.
     fn enter_txn(&self) -> Txn {
         let with_lease = PutOptions::new().with_lease(self.lease.id);
-        let put = TxnOp::put(&*self.key, &*self.session.identity, Some(with_lease));
+        let put = TxnOp::put(&*self.key, &*self.identity, Some(with_lease));
 
         if self.lease.params.queues() {
             // After the put, the last two keys are this one and its predecessor.
@@ -423,14 +439,15 @@ impl Claim {
 
     /// Attaches the key to a new lease, which keeps its place. Returns `None` unless that is confirmed.
     async fn move_to_lease(mut self, params: LockParams) -> Option<Self> {
-        let Session { leases, renewals, identity, .. } = &*self.session;
+        let Session { leases, renewals, .. } = &*self.session;
         let lease =
             Arc::new(Lease::grant(leases, params, Class::Grant, RETRY_TIMEOUT, None).await.ok()?);
         let renewal = renewals.register(Arc::clone(&lease));
         renewals.check_open().ok()?;
 
         lease.may_enter(&self.queue);
-        let put = TxnOp::put(&*self.key, &**identity, Some(PutOptions::new().with_lease(lease.id)));
+        let put =
+            TxnOp::put(&*self.key, &*self.identity, Some(PutOptions::new().with_lease(lease.id)));
         let moved = self.if_present(Class::Acquire, RETRY_TIMEOUT, put).await.ok()?;
         if !moved.value.succeeded() {
             return None;

@@ -168,6 +168,7 @@ impl Session {
         self: &Arc<Self>,
         ticket: &Ticket,
         owner: OwnerId,
+        identity: &Arc<str>,
         params: LockParams,
     ) -> Result<Claim, ResumeError> {
         if ticket.origin.deployment != self.deployment() {
@@ -177,7 +178,7 @@ impl Session {
 
         // 1. Obtain a new lease, and register the undo before the swap is sent.
         let no_retries = Duration::ZERO;
-        let claim = self.new_claim(&ticket.name, owner, params, no_retries, None).await?;
+        let claim = self.new_claim(&ticket.name, identity, owner, params, no_retries, None).await?;
         let key = claim.key.clone();
         let new_lease_id = claim.lease.id;
         let Resumption { take: swap_txn, undo } = self.resumption(ticket, &claim);
@@ -255,7 +256,7 @@ impl Session {
 
         let is_not_undone = Compare::create_revision(&*tombstone, CompareOp::Equal, 0);
         let may_take = [exists(&detached), is_not_undone];
-        let take = swap(&queue, &may_take, &claim.key, &self.identity, lease);
+        let take = swap(&queue, &may_take, &claim.key, &claim.identity, lease);
 
         let mark = TxnOp::put(tombstone, "", Some(PutOptions::new().with_lease(lease)));
         let mut restore = replace(&queue, &detached, DETACHED, lease_id(ticket.id));

@@ -67,6 +67,7 @@ impl Session {
     pub(super) async fn acquire(
         self: &Arc<Self>,
         name: &str,
+        identity: &Arc<str>,
         params: &LockParams,
     ) -> Result<Grant, AcquireError> {
         if self.probe.is_read_only {
@@ -75,7 +76,7 @@ impl Session {
 
         let called = self.calls.clock.now();
         let mut attempts = 0;
-        match self.wait_for_lease(name, params, &mut attempts).await {
+        match self.wait_for_lease(name, identity, params, &mut attempts).await {
             Ok(lease) => {
                 if attempts > 1 {
                     let node = self.calls.node();
@@ -97,6 +98,7 @@ impl Session {
     async fn wait_for_lease(
         &self,
         name: &str,
+        identity: &Arc<str>,
         params: &LockParams,
         attempts: &mut u32,
     ) -> Result<Lease, AcquireError> {
@@ -112,10 +114,9 @@ impl Session {
         let _polling = self.polling.token();
         let claim = self.new_claim(name, params.ttl, started);
         self.claims.after_releases(&claim.0.key).await;
-        let ready = clock.now();
-        self.log_local_wait(name, ready.since(started));
+        self.log_local_wait(name, clock.now().since(started));
 
-        self.attempt_until(started, name, params, claim, Pacing::new(ready), attempts).await
+        self.attempt_until(started, name, identity, params, claim, attempts).await
     }
 
     /// Makes attempts until one is granted or `params.wait` has elapsed since `started`. Counts them
@@ -134,21 +135,23 @@ impl Session {
         &self,
         started: Moment,
         name: &str,
+        identity: &Arc<str>,
         params: &LockParams,
         mut claim: ClaimGuard,
-        mut pacing: Pacing,
         attempts: &mut u32,
     ) -> Result<Lease, AcquireError> {
         let node = self.calls.node();
         let clock = self.calls.clock;
         let deadline = started.plus(params.wait);
+        let mut pacing = Pacing::new(clock.now());
         let mut failure_streak = Streak::default();
         let mut last_unconfirmed = None;
         loop {
             *attempts = attempts.saturating_add(1);
             let has_given_up = last_unconfirmed.is_some();
             let time_left = deadline.since(clock.now());
-            let attempt = self.attempt(&claim, params, &pacing, has_given_up, time_left).await;
+            let attempt =
+                self.attempt(&claim, identity, params, &pacing, has_given_up, time_left).await;
 
             let store_error = match attempt {
                 Ok(Attempt::Granted(Written { version: token, sent })) => {
@@ -271,6 +274,7 @@ impl Session {
     async fn attempt(
         &self,
         claim: &ClaimGuard,
+        identity: &Arc<str>,
         params: &LockParams,
         pacing: &Pacing,
         has_given_up: bool,
@@ -298,7 +302,7 @@ impl Session {
         let has_failed_put = self.calls.retries.has_failed_put();
         let request = Request {
             store: self.calls.timed(reply_timeout),
-            identity: self.identity.clone(),
+            identity: Arc::clone(identity),
             ttl: params.ttl,
             waits: params.may_queue && !time_left.is_zero(),
             // Set if this waiter's writes to the queue or the lock keep conflicting.

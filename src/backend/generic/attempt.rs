@@ -66,7 +66,7 @@ impl Refusal {
 /// The inputs of one attempt.
 pub(super) struct Request {
     pub(super) store: Timed,
-    pub(super) identity: String,
+    pub(super) identity: Arc<str>,
     pub(super) ttl: Duration,
     /// Whether a refused attempt joins the queue.
     pub(super) waits: bool,

@@ -51,7 +51,7 @@ impl GenericBackend {
 impl Locks for GenericBackend {
     fn acquire<'a>(&'a self, name: &'a str, params: &'a LockParams, _: bool) -> Pending<'a, Grant> {
         let unavailable = |cause| self.0.calls.unavailable(cause);
-        let acquire = move |params| async move { self.0.acquire(name, &params).await };
+        let acquire = move |params| async move { self.0.acquire(name, identity, &params).await };
         let admitted = self.0.renewals.headroom.admit(name, *params, unavailable, acquire);
         Box::pin(self.0.renewals.while_open(admitted))
     }
@@ -60,6 +60,7 @@ impl Locks for GenericBackend {
         &'a self,
         ticket: &'a Ticket,
         owner: OwnerId,
+        identity: &'a Arc<str>,
         left: Duration,
         params: &'a LockParams,
     ) -> Pending<'a, Grant, ResumeError> {
@@ -67,7 +68,7 @@ impl Locks for GenericBackend {
             if self.0.probe.is_read_only {
                 return Err(AcquireError::from(INSPECT_ONLY).into());
             }
-            let resume = self.0.resume(ticket, owner, left, params).map(Ok);
+            let resume = self.0.resume(ticket, owner, identity, left, params).map(Ok);
             let lease = self.0.renewals.while_open(resume).await??;
             Ok(HeldLock::grant(&self.0, &ticket.name, lease))
         })

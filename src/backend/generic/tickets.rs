@@ -56,7 +56,7 @@ struct Request {
     store: Timed,
     id: TicketId,
     generation: u64,
-    identity: String,
+    identity: Arc<str>,
     ttl: Duration,
 }
 
@@ -135,6 +135,7 @@ impl Session {
         &self,
         ticket: &Ticket,
         owner: OwnerId,
+        identity: &Arc<str>,
         left: Duration,
         params: &LockParams,
     ) -> Result<Lease, ResumeError> {
@@ -155,7 +156,7 @@ impl Session {
             store: self.calls.timed(reply_timeout),
             id: ticket.id,
             generation,
-            identity: self.identity.clone(),
+            identity: Arc::clone(identity),
             ttl: params.ttl,
         };
         let tracked = Arc::clone(&claim.0);

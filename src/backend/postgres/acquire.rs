@@ -89,6 +89,7 @@ impl Session {
     pub(super) async fn acquire(
         self: &Arc<Self>,
         name: &str,
+        identity: &Arc<str>,
         params: &LockParams,
     ) -> Result<Grant, AcquireError> {
         if self.inspect_only {
@@ -97,7 +98,7 @@ impl Session {
 
         let called = self.pool.clock.now();
         let mut attempts = 0;
-        let acquired = self.wait_for_lease(name, params, &mut attempts).await;
+        let acquired = self.wait_for_lease(name, identity, params, &mut attempts).await;
         let lease = acquired.map_err(|mut error| {
             if let Some(failed) = error.attempt_mut() {
                 failed.attempts = attempts;
@@ -118,6 +119,7 @@ impl Session {
     async fn wait_for_lease(
         &self,
         name: &str,
+        identity: &Arc<str>,
         params: &LockParams,
         attempts: &mut u32,
     ) -> Result<Lease, AcquireError> {
@@ -140,7 +142,7 @@ impl Session {
         loop {
             // 1. Request the lock. For a waiter, this also takes or refreshes its queue position.
             *attempts = attempts.saturating_add(1);
-            let attempt = self.request_grant(&claim, params, share.take()).await;
+            let attempt = self.request_grant(&claim, identity, params, share.take()).await;
             // A reply ends the client's shared backoff, and a server failure triggers a health probe.
             self.record_health(&claim, &attempt);
             self.log_refusal(name, &attempt, *attempts, &position);
@@ -391,6 +393,7 @@ impl Session {
     async fn request_grant(
         &self,
         claim: &Claim,
+        identity: &Arc<str>,
         params: &LockParams,
         share: Option<Share>,
     ) -> Result<Attempt, NodeFailure> {
@@ -404,7 +407,7 @@ impl Session {
         };
         let sql = format!(
             "SELECT quorumlock.acquire({lock}, '{owner}', {}, {}, {}, {channel})",
-            self.identity,
+            Bytea(Arc::clone(identity)),
             ttl_ms(params.ttl),
             params.queues()
         );

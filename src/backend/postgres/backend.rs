@@ -60,7 +60,7 @@ impl PostgresBackend {
 impl Locks for PostgresBackend {
     fn acquire<'a>(&'a self, name: &'a str, params: &'a LockParams, _: bool) -> Pending<'a, Grant> {
         let unavailable = |cause| self.0.pool.unavailable(cause);
-        let acquire = move |params| async move { self.0.acquire(name, &params).await };
+        let acquire = move |params| async move { self.0.acquire(name, identity, &params).await };
         let admitted = self.0.renewals.headroom.admit(name, *params, unavailable, acquire);
         Box::pin(self.0.renewals.while_open(admitted))
     }
@@ -73,6 +73,7 @@ impl Locks for PostgresBackend {
         &'a self,
         ticket: &'a Ticket,
         owner: OwnerId,
+        identity: &'a Arc<str>,
         left: Duration,
         params: &'a LockParams,
     ) -> Pending<'a, Grant, ResumeError> {
@@ -81,8 +82,10 @@ impl Locks for PostgresBackend {
                 return Err(AcquireError::from(INSPECT_ONLY).into());
             }
 
-            let resumed =
-                self.0.renewals.while_open(self.0.resume(ticket, owner, left, params).map(Ok));
+            let resumed = self
+                .0
+                .renewals
+                .while_open(self.0.resume(ticket, owner, identity, left, params).map(Ok));
             let lease = resumed.await??;
             let token = FencingToken::new(lease.token);
             Ok(Grant {

@@ -115,6 +115,7 @@ impl Session {
         self: &Arc<Self>,
         ticket: &Ticket,
         owner: OwnerId,
+        identity: &Arc<str>,
         left: Duration,
         params: &LockParams,
     ) -> Result<Lease, ResumeError> {
@@ -135,7 +136,7 @@ impl Session {
         let claim = self.claims.begin_claim_as(lock.clone(), owner, Some(undo_until));
         let sql = format!(
             "SELECT quorumlock.resume({lock}, '{owner}', {}, {}, '{}', '{database:016x}', '{generation:016x}')",
-            self.identity,
+            Bytea(Arc::clone(identity)),
             ttl_ms(params.ttl),
             ticket.id.owner(),
         );

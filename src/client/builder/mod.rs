@@ -447,7 +447,7 @@ impl LockerBuilder {
     }
 
     /// Sets the name that [`Locker::holder`] reports for this client's locks, such as `pod-7`.
-    /// Defaults to the hostname and process ID.
+    /// Defaults to the hostname and process ID. [`Locker::with_identity`] sets one for single calls.
     ///
     /// The identity must be 1 to 128 bytes long and contain no whitespace or control characters.
     pub fn identity(mut self, identity: impl Into<String>) -> Self {

@@ -4,6 +4,7 @@ pub(super) mod background;
 pub(super) mod startup;
 pub(super) mod poller;
 pub(crate) mod run;
+mod identity;
 mod acquire;
 mod shutdown;
 mod nesting;
@@ -30,7 +31,7 @@ use crate::{
         metrics,
     },
     runtime::{Clock, Environment, RandomSource, is_in_runtime},
-    types::{AcquireError, Defaults, holder::WATCH_INTERVAL},
+    types::{AcquireError, Defaults, OptionsError, holder::WATCH_INTERVAL},
 };
 
 /// How often each replica reads a job's records.
@@ -55,6 +56,7 @@ pub(crate) const JOB_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// | Acquire a lock only if it is free | [`try_acquire`](Self::try_acquire) |
 /// | Hold a guard with a fencing token | [`acquire_fenced`](Self::acquire_fenced), [`try_acquire_fenced`](Self::try_acquire_fenced) |
 /// | Change the TTL or timeout of one call | [`with_options`](Self::with_options) |
+/// | Show which request or user holds a lock | [`with_identity`](Self::with_identity) |
 /// | Continue a [detached](crate::LockGuard::detach) lock in another process | [`resume`](Self::resume) |
 /// | Elect a leader | [`lead_with`](Self::lead_with), [`lead_until`](Self::lead_until) |
 /// | Share partitions evenly between replicas | [`lead_partitions_until`](Self::lead_partitions_until) |
@@ -131,7 +133,8 @@ pub struct Locker {
     pub(super) max_hold_warning: Arc<Once>,
     pub(super) clock: Clock,
     pub(in crate::client) random: RandomSource,
-    pub(in crate::client) identity: Arc<str>,
+    /// Stored with this handle's locks. An invalid one fails each acquisition.
+    identity: Result<Arc<str>, Arc<OptionsError>>,
 }
 
 // A panic in the caller cannot leave the backend half-updated.
@@ -177,7 +180,7 @@ impl Locker {
             max_hold_warning: Arc::new(Once::new()),
             clock,
             random,
-            identity: identity.into(),
+            identity: Ok(identity.into()),
         }
     }
 }

@@ -136,7 +136,8 @@ impl Locker {
             // the ticket for that long.
             let left_ms = ticket.expires_ms.saturating_sub(self.unix_ms(&ticket.name));
             let left = Duration::from_millis(left_ms).min(MAX_KEEP_FOR);
-            let error = match self.backend.resume(ticket, owner, left, params).await {
+            let identity = self.identity().map_err(AcquireError::from)?;
+            let error = match self.backend.resume(ticket, owner, identity, left, params).await {
                 Err(ResumeError::Acquire(error)) => error,
                 result => return result,
             };

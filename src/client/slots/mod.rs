@@ -5,6 +5,7 @@ pub(super) mod queue;
 use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     ops::RangeInclusive,
+    sync::Arc,
     time::Duration,
 };
 
@@ -27,6 +28,7 @@ const MAX_SLOTS: usize = 512;
 pub(super) struct Slots {
     pub(in crate::client) name: String,
     count: usize,
+    identity: Arc<str>,
     params: LockParams,
 }
 
@@ -34,12 +36,13 @@ impl Slots {
     pub(in crate::client) fn new(
         name: &str,
         count: usize,
+        identity: &Arc<str>,
         params: LockParams,
     ) -> Result<Self, OptionsError> {
         check_count("the number of permits", count, MAX_SLOTS)?;
         check_stem(name, format!("#{count}").len())?;
         let params = LockParams { wait: Duration::ZERO, precedence: Precedence::Normal, ..params };
-        Ok(Self { name: name.to_owned(), count, params })
+        Ok(Self { name: name.to_owned(), count, identity: Arc::clone(identity), params })
     }
 
     pub(in crate::client) fn lock_name(&self, slot: usize) -> String {
@@ -66,7 +69,7 @@ impl Slots {
         wait: Duration,
     ) -> Result<Grant, AcquireError> {
         let params = LockParams { wait, precedence: Precedence::Step, ..self.params };
-        backend.acquire(&self.lock_name(slot), &params, false).await
+        backend.acquire(&self.lock_name(slot), &self.identity, &params, false).await
     }
 
     /// Queues for a slot. The request outlives the caller that caused it, so it has no timeout.
@@ -77,7 +80,7 @@ impl Slots {
         turns: &SlotTurns,
     ) -> Result<Grant, AcquireError> {
         let params = LockParams { wait: Duration::MAX, ..self.params };
-        backend.acquire_slot(&self.lock_name(slot), &params, turns).await
+        backend.acquire_slot(&self.lock_name(slot), &self.identity, &params, turns).await
     }
 
     /// Reads all slots, in order.

@@ -9,6 +9,7 @@ mod admin;
 mod listing;
 mod job_control;
 mod tickets;
+mod identity;
 mod mixed_load;
 
 use super::runner::Case;
@@ -29,6 +30,7 @@ pub fn basic_cases() -> Vec<Case> {
         listing::CASES,
         job_control::CASES,
         tickets::CASES,
+        identity::CASES,
     ];
     modules.into_iter().flatten().map(|case| Case { ..*case }).collect()
 }

@@ -69,7 +69,7 @@ pub enum OptionsError {
         /// The requested TTL.
         ttl: Duration,
     },
-    /// The client's identity is empty, too long, or contains whitespace or control characters.
+    /// An identity is empty, too long, or contains whitespace or control characters.
     #[error(
         "the identity {identity:?} must be 1 to {max} bytes long, without whitespace or control characters"
     )]

@@ -105,7 +105,8 @@ impl Lease for HeldLock {
 
     fn write<'a>(&'a self, key: &'a str, record: &'a NewRecord) -> Pending<'a, (), NodeReports> {
         let copies = self.copies(record.kind(), key);
-        let writer = copies.quorum.registry.keys().lock_value(self.owner());
+        let writer =
+            copies.quorum.registry.keys().lock_value(self.resource.lock_key(), self.owner());
         let (value, ttl) = record.encode(writer);
         Box::pin(async move {
             let Some(ttl) = ttl else { return Ok(()) };

@@ -233,6 +233,13 @@ impl RedisBackend {
         self.quorum.registry.keys().resource(name)
     }
 
+    /// Returns the resource for a holder with this identity.
+    fn resource_of(&self, name: &str, identity: &Arc<str>) -> Result<Resource, OptionsError> {
+        let resource = self.resource(name)?;
+        let own = self.quorum.registry.keys().called.as_str().strip_prefix('@');
+        Ok(if own == Some(&**identity) { resource } else { resource.with_identity(identity) })
+    }
+
     fn queue(&self, name: &str) -> Key {
         let fleet = self.quorum.registry.keys();
         Key::new(&[fleet.prefix.as_str(), fleet.queue_namespace(), name].concat())
@@ -270,6 +277,7 @@ impl Locks for RedisBackend {
     fn acquire<'a>(
         &'a self,
         name: &'a str,
+        identity: &'a Arc<str>,
         params: &'a LockParams,
         is_fenced: bool,
     ) -> Pending<'a, Grant> {
@@ -277,7 +285,7 @@ impl Locks for RedisBackend {
             if self.quorum.registry.inspect_only() {
                 return Err(INSPECT_ONLY.into());
             }
-            let resource = self.resource(name)?;
+            let resource = self.resource_of(name, identity)?;
             let granted = acquire(&self.quorum, resource.lock_key(), is_fenced, params).await?;
             Ok(self.hold(granted, params, resource))
         })
@@ -293,6 +301,7 @@ impl Locks for RedisBackend {
     fn acquire_slot<'a>(
         &'a self,
         name: &'a str,
+        identity: &'a Arc<str>,
         params: &'a LockParams,
         turns: &'a SlotTurns,
     ) -> Pending<'a, Grant> {
@@ -303,12 +312,12 @@ impl Locks for RedisBackend {
         let is_queued = !self.quorum.has_raw_keys() && !self.quorum.registry.inspect_only();
         let brief = match params.shortened_to(HAND_OFF_TTL) {
             Some(brief) if is_queued => brief,
-            _ => return self.acquire(name, params, is_fenced),
+            _ => return self.acquire(name, identity, params, is_fenced),
         };
 
         Box::pin(async move {
             // Wait with a brief TTL, so that a hand-off to a paused waiter soon expires.
-            let resource = self.resource(name)?;
+            let resource = self.resource_of(name, identity)?;
             let granted = acquire(&self.quorum, resource.lock_key(), is_fenced, &brief).await?;
             let lease = Lease::new(granted, self.shared(params));
 
@@ -323,7 +332,7 @@ impl Locks for RedisBackend {
             // The extension failed, perhaps because the nodes are too slow for the brief TTL. Release the
             // slot, and wait for it again with the full TTL.
             drop(lease);
-            self.acquire(name, params, is_fenced).await
+            self.acquire(name, identity, params, is_fenced).await
         })
     }
 
@@ -331,10 +340,11 @@ impl Locks for RedisBackend {
         &'a self,
         ticket: &'a Ticket,
         owner: OwnerId,
+        identity: &'a Arc<str>,
         left: Duration,
         params: &'a LockParams,
     ) -> Pending<'a, Grant, ResumeError> {
-        Box::pin(self.resume_ticket(ticket, owner, left, params))
+        Box::pin(self.resume_ticket(ticket, owner, identity, left, params))
     }
 
     fn occupancy<'a>(

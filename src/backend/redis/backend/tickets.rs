@@ -3,7 +3,7 @@
 //! A holder can *detach* its lock, which then stays on the nodes without a guard. The *ticket* that it
 //! receives lets a client take the lock over once. Ending a ticket deletes the detached lock's keys.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use super::RedisBackend;
 use crate::{
@@ -23,6 +23,7 @@ impl RedisBackend {
         &self,
         ticket: &Ticket,
         owner: OwnerId,
+        identity: &Arc<str>,
         left: Duration,
         params: &LockParams,
     ) -> Result<Grant, ResumeError> {
@@ -33,7 +34,7 @@ impl RedisBackend {
             return Err(AcquireError::from(INSPECT_ONLY).into());
         }
 
-        let resource = self.resource(&ticket.name).map_err(AcquireError::from)?;
+        let resource = self.resource_of(&ticket.name, identity).map_err(AcquireError::from)?;
         let key = resource.lock_key();
         let until = self.quorum.clock.now().plus(left);
         let mode = Mode::Resume(Resumption { key, owner, lineages, until });

@@ -37,6 +37,11 @@ enum Kind {
 }
 
 impl Queued {
+    /// Returns `None` if the operation uses the client's identity.
+    fn identity_length(&self) -> Option<usize> {
+        Some(self.cleared.operation().key()?.identity()?.len())
+    }
+
     #[allow(clippy::wildcard_enum_match_arm, reason = "any operation may keep its position")]
     fn kind(&self) -> Kind {
         match self.cleared.operation() {
@@ -86,9 +91,12 @@ impl Outbox {
         let max_count = max_count.min(self.0.len());
         match marker_id {
             Some(marker_id) if max_count > 1 => {
-                let candidates = self.0.iter().take(max_count);
-                let count =
-                    candidates.take_while(|queued| queued.cleared.may_join(marker_id)).count();
+                // The script splits the lock values at one common width.
+                let width = self.0.front()?.identity_length();
+                let may_join = |queued: &&Queued| {
+                    queued.cleared.may_join(marker_id) && queued.identity_length() == width
+                };
+                let count = self.0.iter().take(max_count).take_while(may_join).count();
                 if count > 1 {
                     let batch = self.0.drain(..count).collect();
                     return Some(Command::Batch(grouped(batch), marker_id));

@@ -117,29 +117,32 @@ impl Locks for Sharded {
     fn acquire<'a>(
         &'a self,
         name: &'a str,
+        identity: &'a Arc<str>,
         params: &'a LockParams,
         is_fenced: bool,
     ) -> Pending<'a, Grant> {
-        self.of(name).acquire(name, params, is_fenced)
+        self.of(name).acquire(name, identity, params, is_fenced)
     }
 
     fn acquire_slot<'a>(
         &'a self,
         name: &'a str,
+        identity: &'a Arc<str>,
         params: &'a LockParams,
         turns: &'a SlotTurns,
     ) -> Pending<'a, Grant> {
-        self.of(name).acquire_slot(name, params, turns)
+        self.of(name).acquire_slot(name, identity, params, turns)
     }
 
     fn resume<'a>(
         &'a self,
         ticket: &'a Ticket,
         owner: OwnerId,
+        identity: &'a Arc<str>,
         left: Duration,
         params: &'a LockParams,
     ) -> Pending<'a, Grant, ResumeError> {
-        self.of(&ticket.name).resume(ticket, owner, left, params)
+        self.of(&ticket.name).resume(ticket, owner, identity, left, params)
     }
 
     /// The slots of one semaphore share a shard.

@@ -67,7 +67,7 @@ impl Locker {
     /// ```
     pub async fn permit(&self, name: &str, permits: usize) -> Result<LockGuard, AcquireError> {
         let params = self.default_params()?;
-        let slots = Slots::new(name, permits, params)?;
+        let slots = Slots::new(name, permits, self.identity()?, params)?;
         self.take_permit(&slots, params.wait).boxed().await
     }
 
@@ -84,7 +84,7 @@ impl Locker {
     ///
     /// See [`permit`](Self::permit).
     pub async fn try_permit(&self, name: &str, permits: usize) -> Result<LockGuard, AcquireError> {
-        let slots = Slots::new(name, permits, self.default_params()?)?;
+        let slots = Slots::new(name, permits, self.identity()?, self.default_params()?)?;
         self.take_permit(&slots, Duration::ZERO).boxed().await
     }
 

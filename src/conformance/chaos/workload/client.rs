@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     super::{
+        current,
         history::{Call, Entry, Event, Id, Micros, Outcome},
         plan::Plan,
     },
@@ -98,7 +99,18 @@ impl Client {
     /// Returns the client, in one case out of five with a short wait timeout.
     pub(super) fn waiter(&self) -> Locker {
         let options = LockOptions::new().wait_timeout(self.dice.any_scale_up_to(self.plan().ttl));
-        if self.dice.chance(20) { self.locker.with_options(options) } else { self.locker.clone() }
+        let locker = self.caller();
+        if self.dice.chance(20) { locker.with_options(options) } else { locker }
+    }
+
+    /// Returns the client with one of three identities, two of which have the same length.
+    pub(super) fn caller(&self) -> Locker {
+        let suffix = match self.now() / 1_000 % 3 {
+            0 => return self.locker.clone(),
+            1 => "/a",
+            _ => "/b",
+        };
+        current::with_identity(&self.locker, super::identity(self.role.id) + suffix)
     }
 
     /// Draws the length of a hold. A few need renewals.

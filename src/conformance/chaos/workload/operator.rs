@@ -74,7 +74,7 @@ pub(super) async fn free_ledger(client: &Client, identity: String) {
     let name = client.plan().lock(Recipe::Ledger);
     loop {
         match client.locker.holder(&name).await {
-            Ok(Some(holder)) if holder.identity() == identity => {
+            Ok(Some(holder)) if holder.identity().split('/').next() == Some(&identity) => {
                 if force_release(client, &name, &holder).await {
                     return;
                 }

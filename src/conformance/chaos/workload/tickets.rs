@@ -16,7 +16,8 @@ pub(super) async fn issue(client: &Client) {
     let name = client.plan().lock(Recipe::Tickets);
     let since = client.now();
     let name = name + client.dice.pick(&["", "-b", "-c"]);
-    let acquire = client.locker.try_acquire_fenced(&name);
+    let locker = client.caller();
+    let acquire = locker.try_acquire_fenced(&name);
     if let Ok(guard) = client.call(Call::Acquire(Recipe::Tickets), acquire).await {
         let hold = keep(client, Hold::fenced(client, &guard, since)).await;
         if client.dice.chance(75) && !client.is_recovering() {
@@ -41,7 +42,7 @@ pub(super) async fn resume(client: &Client, id: Id, ticket: String) {
         let since = client.now();
         client.append_at(since, Event::Resuming { ticket: id });
 
-        match client.call(Call::Resume, client.locker.resume(&ticket)).await {
+        match client.call(Call::Resume, client.caller().resume(&ticket)).await {
             Ok(guard) => {
                 // A `Hold` records the grant, the renewals and the end of the work in the history.
                 let hold = Hold::fenced(client, &guard, since);

@@ -1,6 +1,7 @@
 //! The methods of `Locker` for a single lock.
 
 mod blocked_work;
+mod identity;
 mod nesting;
 mod own_attempts;
 mod paused_calls;

@@ -103,9 +103,18 @@ impl FleetKeys {
         Self { called: Key::new(&format!("@{identity}")), ..self }
     }
 
-    /// Returns the value of a lock key that `owner` holds.
-    pub(crate) fn lock_value(&self, owner: OwnerId) -> String {
-        format!("{owner}{}", self.called.as_str())
+    /// Returns the parts of the text that follows the owner ID in the value of `lock`.
+    pub(crate) fn value_suffix<'a>(&'a self, lock: &'a Key) -> [&'a str; 2] {
+        match lock.identity() {
+            Some(identity) => ["@", identity],
+            None => ["", self.called.as_str()],
+        }
+    }
+
+    /// Returns the value of `lock` while `owner` holds it.
+    pub(crate) fn lock_value(&self, lock: &Key, owner: OwnerId) -> String {
+        let [separator, identity] = self.value_suffix(lock);
+        format!("{owner}{separator}{identity}")
     }
 
     /// The key of a lock or completion record.

@@ -1,0 +1,111 @@
+//! The identities of single calls, on the paths that the conformance cases cannot reach.
+
+use std::{convert::Infallible, future::pending};
+
+use futures::future::join_all;
+use quorumlock::{LockOptions, Schedule};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    fixture::{
+        backends, left_behind, new_cluster, one_client, process, set_round_trip, two_clients,
+        until_clean,
+    },
+    support::timing::{HOUR, MS, SECS},
+};
+
+#[tokio::test(start_paused = true)]
+async fn identities_of_mixed_lengths_share_a_connection() {
+    let (cluster, locker) = one_client(3).await;
+    let identity = |number: usize| "x".repeat(1 + number / 4 % 3);
+    let calls = (0..60).map(async |number| {
+        let caller =
+            if number % 7 == 0 { locker.clone() } else { locker.with_identity(identity(number)) };
+        caller.acquire_fenced(&number.to_string()).await.unwrap()
+    });
+    let guards = join_all(calls).await;
+
+    // The renewals restore the keys on a restarted node.
+    cluster.crash(0);
+    cluster.restart(0);
+    sleep(SECS(30)).await;
+    cluster.crash(1);
+    sleep(SECS(30)).await;
+    for number in (0..60).filter(|number| number % 7 != 0) {
+        let holder = locker.holder(&number.to_string()).await.unwrap().unwrap();
+        assert_eq!(holder.identity(), identity(number));
+    }
+
+    cluster.restart(1);
+    for released in join_all(guards.into_iter().map(|guard| guard.release())).await {
+        released.unwrap();
+    }
+    sleep(MS(100)).await;
+    assert_eq!(left_behind(&cluster), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_calls_leave_no_key_and_restore_the_ticket() {
+    let cluster = new_cluster(3);
+    let (process, locker) = process(&cluster).await;
+    let ticket = locker.acquire("detached").await.unwrap().detach(HOUR).await.unwrap();
+    set_round_trip(&cluster, &process, 20);
+    let caller = locker.with_identity("request-1");
+
+    timeout(MS(15), caller.acquire("free")).await.unwrap_err();
+    timeout(MS(15), caller.resume(&ticket)).await.unwrap_err();
+    sleep(MS(100)).await;
+    assert!(locker.holder("detached").await.unwrap().unwrap().is_detached());
+    caller.resume(&ticket).await.unwrap().release().await.unwrap();
+    assert!(until_clean(&cluster).await < SECS(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn contention_error_names_the_call() {
+    let (_cluster, locker, other) = two_clients(3).await;
+    let options = LockOptions::new().wait_timeout(SECS(1));
+    let _guard =
+        locker.with_identity("request-1").with_options(options).acquire("x").await.unwrap();
+    let error = other.with_options(options).acquire("x").await.unwrap_err();
+    assert!(error.to_string().contains("held by request-1"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn invalid_identity_fails_every_recipe_at_once() {
+    for locker in backends().await {
+        let ticket = locker.acquire("t").await.unwrap().detach(HOUR).await.unwrap();
+        let bad = locker.with_identity("detached lock");
+        let job = async |_: &_, _| Ok::<_, Infallible>(());
+        let calls = async {
+            [
+                bad.acquire("x").await.unwrap_err().to_string(),
+                bad.try_acquire("x").await.unwrap_err().to_string(),
+                bad.acquire_all(["x", "y"]).await.unwrap_err().to_string(),
+                bad.permit("x", 2).await.unwrap_err().to_string(),
+                bad.read("x").await.unwrap_err().to_string(),
+                bad.write("x").await.unwrap_err().to_string(),
+                bad.resume(&ticket).await.unwrap_err().to_string(),
+                bad.campaign("x").unwrap_err().to_string(),
+                bad.lead_with("x", async |_| pending::<()>().await).await.unwrap_err().to_string(),
+                bad.schedule("x", Schedule::every(HOUR), job).await.unwrap_err().to_string(),
+            ]
+        };
+        for error in timeout(MS(1), Box::pin(calls)).await.unwrap() {
+            assert!(error.contains(r#"the identity "detached lock" must be"#), "{error}");
+        }
+        bad.with_identity("good").resume(&ticket).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_identities_share_a_semaphore() {
+    let (_cluster, locker) = one_client(3).await;
+    let calls = (0..200).map(async |number| {
+        let permit = locker.with_identity(format!("request-{number:03}")).permit("pool", 8).await?;
+        sleep(MS(50)).await;
+        permit.release().await.ok();
+        Ok::<_, quorumlock::AcquireError>(())
+    });
+    // Eight at a time need 1.25 s.
+    assert_eq!(timeout(SECS(4), join_all(calls)).await.unwrap(), vec![Ok(()); 200]);
+}

@@ -239,6 +239,27 @@ fn command_reads_from_the_terminal_and_restores_it() {
 }
 
 #[test]
+fn only_a_command_with_a_permit_receives_its_number() {
+    let fleet = Fleet::start(1);
+    let printed = |args: &[&str]| {
+        let args = [&["run"], args, &["sh", "-c", "echo ${QUORUMLOCK_PERMIT-unset}"]].concat();
+        let output = quorumlock(&fleet, &args).env("QUORUMLOCK_PERMIT", "9").output().unwrap();
+        text(&output.stdout).trim().to_owned()
+    };
+
+    let script = "echo $QUORUMLOCK_PERMIT >permit; echo $$ >pids; exec sleep 60";
+    let held = Held::start(&fleet, &["--permits", "2"], script, 1);
+    let first = fs::read_to_string(held.folder.path().join("permit")).unwrap();
+    let mut numbers = [first.trim().to_owned(), printed(&["--permits", "2", "job"])];
+    numbers.sort();
+    assert_eq!(numbers, ["1", "2"]);
+
+    for args in [&["other#1"][..], &["--read", "other"], &["--once-per", "1h", "other"]] {
+        assert_eq!(printed(args), "unset", "{args:?}");
+    }
+}
+
+#[test]
 fn readers_share_a_lock_that_a_writer_holds_alone() {
     let fleet = Fleet::start(1);
     let status = |mode: &str| run(&fleet, &["run", "-n", mode, "job", "true"]).status.code();

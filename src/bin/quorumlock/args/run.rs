@@ -70,7 +70,8 @@ pub(crate) struct Run {
     /// Use a semaphore that allows up to NUMBER concurrent commands (at most 512)
     ///
     /// All callers should pass the same number. "quorumlock who" lists the permits as NAME#1,
-    /// NAME#2 and so on. QUORUMLOCK_TOKEN is not set.
+    /// NAME#2 and so on. The command receives its number in QUORUMLOCK_PERMIT. QUORUMLOCK_TOKEN is
+    /// not set.
     #[arg(long, value_name = "NUMBER", group = "mode")]
     pub(crate) permits: Option<usize>,
     /// Share a read/write lock with other readers; this does not exclude a plain run of NAME

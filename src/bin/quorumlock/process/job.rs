@@ -35,15 +35,40 @@ pub(crate) struct Job {
     end: Option<End>,
 }
 
+/// What the command learns about its lock from the environment.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Exports {
+    pub(crate) token: Option<FencingToken>,
+    /// The number of a semaphore's permit, from 1.
+    pub(crate) permit: Option<usize>,
+    /// The time of a cron occurrence, in Unix seconds.
+    pub(crate) scheduled_at: Option<u64>,
+}
+
+impl Exports {
+    /// An inherited token or permit belongs to another lock, and is therefore removed.
+    fn apply(self, command: &mut Command) {
+        match self.token {
+            Some(token) => command.env("QUORUMLOCK_TOKEN", token.to_string()),
+            None => command.env_remove("QUORUMLOCK_TOKEN"),
+        };
+        match self.permit {
+            Some(permit) => command.env("QUORUMLOCK_PERMIT", permit.to_string()),
+            None => command.env_remove("QUORUMLOCK_PERMIT"),
+        };
+        if let Some(at) = self.scheduled_at {
+            command.env("QUORUMLOCK_SCHEDULED_AT", at.to_string());
+        }
+    }
+}
+
 impl Job {
     /// Starts a watcher process, which runs the command and terminates it before `lock` expires.
-    /// `scheduled_at` is the time of a cron occurrence, in Unix seconds.
     pub(crate) fn start(
         task: &Task,
         locker: &Locker,
         lock: &LockGuard,
-        token: Option<FencingToken>,
-        scheduled_at: Option<u64>,
+        exports: Exports,
     ) -> Result<Self, End> {
         let ttl = task.hold.ttl;
         // When the lock's validity ends, on the system clock.
@@ -58,13 +83,7 @@ impl Job {
                 watcher.arg("--single-child");
             }
             watcher.args(times).arg("--").args(&task.command).env("QUORUMLOCK_NAME", &task.name);
-            match token {
-                Some(token) => watcher.env("QUORUMLOCK_TOKEN", token.to_string()),
-                None => watcher.env_remove("QUORUMLOCK_TOKEN"),
-            };
-            if let Some(at) = scheduled_at {
-                watcher.env("QUORUMLOCK_SCHEDULED_AT", at.to_string());
-            }
+            exports.apply(watcher);
         };
         let watched = Watched::start(configure).map_err(|error| {
             note(&format!("cannot start the watcher process: {error}"));

@@ -14,7 +14,7 @@ mod job;
 mod program;
 
 pub(crate) use self::{
-    job::Job,
+    job::{Exports, Job},
     program::check_command,
     signals::{Signals, exit_by_interrupt, not_ignored},
     tree::is_ancestor,

@@ -14,7 +14,7 @@ use crate::{
     args::{Cron, Task},
     exit::End,
     output::failure::{Failure, note},
-    process::{Job, Signals, check_command},
+    process::{Exports, Job, Signals, check_command},
     run::wait::Wait,
     settings::servers::Fleet,
 };
@@ -112,7 +112,8 @@ impl Runner<'_> {
         let at = at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
         // The job is stored in the shared state, because a lost lock cancels this future while the
         // command is still running.
-        let end = match Job::start(self.task, self.locker, lock, Some(lock.token()), Some(at)) {
+        let exports = Exports { token: Some(lock.token()), permit: None, scheduled_at: Some(at) };
+        let end = match Job::start(self.task, self.locker, lock, exports) {
             Ok(job) => slot.insert(job.with_drain(self.drain)).ended(Some(lock), signals).await,
             Err(end) => end,
         };

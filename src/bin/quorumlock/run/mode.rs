@@ -20,6 +20,12 @@ pub(super) enum Mode {
 }
 
 impl Mode {
+    /// Returns the number of a permit, whose lock is named `NAME#NUMBER`.
+    pub(super) fn permit_of(self, lock: &LockGuard) -> Option<usize> {
+        let Self::Permits(_) = self else { return None };
+        lock.resource().rsplit_once('#')?.1.parse().ok()
+    }
+
     pub(super) fn of(run: &Run) -> Self {
         match run.permits {
             Some(permits) => Self::Permits(permits),

@@ -21,7 +21,7 @@ use crate::{
         failure::{Failure, note},
         verbose::note_progress,
     },
-    process::{Job, Signals},
+    process::{Exports, Job, Signals},
 };
 
 /// How often `--once-per` retries while the job is running elsewhere or there is no quorum.
@@ -142,9 +142,7 @@ impl Session<'_> {
         let run_command = async |lock: &mut LockGuard| {
             drop(start_sender);
             let mut signals = shared_signals.lock().await;
-            let token = None;
-            let scheduled_at = None;
-            let job = started_job.insert(Job::start(task, locker, lock, token, scheduled_at)?);
+            let job = started_job.insert(Job::start(task, locker, lock, Exports::default())?);
             let end = job.ended(Some(lock), &mut signals).await;
             if end == End::Exited(0) { Ok(()) } else { Err(end) }
         };

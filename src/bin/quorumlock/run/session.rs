@@ -20,7 +20,7 @@ use crate::{
         failure::{Failure, note},
         verbose::note_progress,
     },
-    process::{Job, Signals},
+    process::{Exports, Job, Signals},
     settings::servers::Fleet,
 };
 
@@ -115,8 +115,8 @@ impl<'a> Session<'a> {
             note(&format!("elected as the leader of {}", task.name));
         }
 
-        let scheduled_at = None;
-        let mut job = Job::start(task, locker, &lock, token, scheduled_at);
+        let exports = Exports { token, permit: mode.permit_of(&lock), scheduled_at: None };
+        let mut job = Job::start(task, locker, &lock, exports);
         let end = match &mut job {
             Ok(job) => job.ended(Some(&lock), signals).await,
             Err(end) => *end,

@@ -23,6 +23,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} lost a lock ({{ $labels.lock }}, {{ $labels.reason }})"
 
+      # A client has seen the node in states other than `voting` for longer than a restart and its
+      # quarantine take. Add your longest TTL to `for` if that exceeds a minute.
+      - alert: LockNodeNotVoting
+        expr: sum by (node) (quorumlock_node{state!="voting"}) > 0
+        for: 5m
+        annotations:
+          summary: "{{ $labels.node }} has not voted for 5 minutes"
+
       # Copy the next two rules for each job. Replace "billing" with the job's name, and every 26 with
       # its period plus the longest acceptable delay, in hours.
 

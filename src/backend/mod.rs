@@ -16,6 +16,7 @@ pub(crate) mod headroom;
 mod throttle;
 pub(crate) mod exit_log;
 pub(crate) mod outage_log;
+pub(crate) mod node_outages;
 pub(crate) mod certificate_advice;
 pub(crate) mod interface;
 mod batches;

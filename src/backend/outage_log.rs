@@ -12,7 +12,10 @@ use super::{
 };
 use crate::{
     runtime::Mutex,
-    types::{AcquireError, ErrorCode, NodeFailure, NodeOutcome, NodeReport, blocking, quorum},
+    types::{
+        AcquireError, ErrorCode, NodeFailure, NodeOutcome, NodeReport, NodeReports, blocking,
+        quorum,
+    },
 };
 
 /// How long a fault must last to be worth a warning.
@@ -37,11 +40,19 @@ struct Outage {
     has_warned: bool,
     /// Whether a node has denied a permission.
     is_denied: bool,
+    /// The warning, if it was about a server's error reply.
+    rejection: Option<String>,
 }
 
 impl Outage {
     fn new(now: Instant) -> Self {
-        Self { failing_since: now, last_failure: now, has_warned: false, is_denied: false }
+        Self {
+            failing_since: now,
+            last_failure: now,
+            has_warned: false,
+            is_denied: false,
+            rejection: None,
+        }
     }
 
     /// Records a failure. Returns `true` once, when the failures have continued for `min_duration`.
@@ -71,8 +82,14 @@ impl OutageLog {
     }
 
     /// Records a failure that is not an acquisition's error. `nodes` describes each node.
-    pub(crate) fn request_failed(&self, nodes: &dyn Display) {
-        self.record(NO_QUORUM, &format_args!("[{nodes}]"), WARN_AFTER);
+    pub(crate) fn request_failed(&self, nodes: &NodeReports) {
+        self.record(NO_QUORUM, &format_args!("[{nodes}]"), nodes, WARN_AFTER);
+    }
+
+    /// Returns the warning of the current outage, if servers have rejected its requests.
+    #[cfg(feature = "cli")]
+    pub(crate) fn rejection(&self) -> Option<String> {
+        self.outage.lock().as_ref()?.rejection.clone()
     }
 
     /// Records that the nodes have granted a lock, or have recovered.
@@ -109,7 +126,8 @@ impl OutageLog {
             }
             let is_overload = error.count_failures(NodeFailure::is_overload)
                 >= blocking(attempt.nodes.as_slice().len());
-            self.record(if is_overload { OVERLOAD } else { NO_QUORUM }, attempt, min_duration);
+            let reason = if is_overload { OVERLOAD } else { NO_QUORUM };
+            self.record(reason, attempt, &attempt.nodes, min_duration);
         }
     }
 
@@ -122,14 +140,30 @@ impl OutageLog {
         }
     }
 
-    fn record(&self, reason: &str, cause: &dyn Display, min_duration: Duration) {
+    fn record(
+        &self,
+        reason: &str,
+        cause: &dyn Display,
+        nodes: &NodeReports,
+        min_duration: Duration,
+    ) {
         let now = Instant::now();
-        let should_warn =
-            self.outage.lock().get_or_insert_with(|| Outage::new(now)).record(now, min_duration);
-        if should_warn {
-            tracing::warn!("cannot acquire locks because {reason} {cause}");
-        }
+        let warning = {
+            let mut outage = self.outage.lock();
+            let outage = outage.get_or_insert_with(|| Outage::new(now));
+            if !outage.record(now, min_duration) {
+                return;
+            }
+            let warning = format!("cannot acquire locks because {reason} {cause}");
+            outage.rejection = nodes.iter().any(has_rejected).then(|| warning.clone());
+            warning
+        };
+        tracing::warn!("{warning}");
     }
+}
+
+fn has_rejected(node: &NodeReport) -> bool {
+    matches!(node.outcome, NodeOutcome::Failed(NodeFailure::Rejected { .. }))
 }
 
 fn has_replied(node: &NodeReport) -> bool {

@@ -210,9 +210,9 @@ pub struct NodeStatus {
     pub owed_releases: usize,
 }
 
-/// A cause of a [`NodeState`] that `connect` waits out. The public state only describes it in text.
+/// A cause of a [`NodeState`] that callers must distinguish. The public state only describes it in text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Transient {
+pub(crate) enum Cause {
     /// The node is refused as a replica. During a failover, an address can lead to the demoted
     /// master for a moment.
     Replica,
@@ -220,13 +220,15 @@ pub(crate) enum Transient {
     YoungServer,
     /// The server is loading its data.
     Loading,
+    /// The node's quarantine keeps restarting, because a client uses its server under another name.
+    OtherName,
 }
 
 /// The state that a node driver publishes.
 #[derive(Clone, Debug)]
 pub(super) struct Snapshot {
     pub(super) state: NodeState,
-    transient: Option<Transient>,
+    cause: Option<Cause>,
     pub(super) since: Instant,
     pub(super) replicas: u32,
     /// Whether the node is about to become available, so that requests may queue for it.
@@ -237,7 +239,7 @@ impl Snapshot {
     pub(super) fn new() -> Self {
         Self {
             state: NodeState::Connecting,
-            transient: None,
+            cause: None,
             since: Instant::now(),
             replicas: 0,
             is_opening: true,
@@ -260,12 +262,12 @@ impl Snapshot {
     pub(super) fn then(
         &self,
         state: &NodeState,
-        transient: Option<Transient>,
+        cause: Option<Cause>,
         replicas: u32,
         is_opening: bool,
     ) -> Option<Self> {
         if self.state == *state
-            && self.transient == transient
+            && self.cause == cause
             && self.replicas == replicas
             && self.is_opening == is_opening
         {
@@ -274,7 +276,7 @@ impl Snapshot {
 
         let is_same_kind = mem::discriminant(&self.state) == mem::discriminant(state);
         let since = if is_same_kind { self.since } else { Instant::now() };
-        Some(Self { state: state.clone(), transient, since, replicas, is_opening })
+        Some(Self { state: state.clone(), cause, since, replicas, is_opening })
     }
 }
 
@@ -294,10 +296,10 @@ impl StatusReceiver {
     }
 
     /// Reads both from one snapshot, so that the cause belongs to the state.
-    pub(crate) fn status_and_cause(&self) -> (NodeStatus, Option<Transient>) {
+    pub(crate) fn status_and_cause(&self) -> (NodeStatus, Option<Cause>) {
         let snapshot = self.snapshot.borrow().clone();
-        let transient = snapshot.transient;
-        (self.status_with(snapshot), transient)
+        let cause = snapshot.cause;
+        (self.status_with(snapshot), cause)
     }
 
     pub(crate) fn pending_releases(&self) -> usize {

@@ -5,7 +5,7 @@ use std::sync::{Arc, atomic::AtomicUsize};
 use super::{
     capacity::InFlight,
     metrics,
-    status::{NodeState, Snapshot, StatusReceiver, Transient},
+    status::{Cause, NodeState, Snapshot, StatusReceiver},
 };
 use crate::{runtime::watch, types::NodeName};
 
@@ -41,18 +41,18 @@ impl StatusSender {
     ///
     /// The snapshot consists of the node's new state `to`, and of these details:
     ///
-    /// - `transient` is set if the state has a temporary cause, so that `connect` keeps waiting.
+    /// - `cause` is set if callers must distinguish the cause of the state.
     /// - `replicas` is the number of replicas that are attached to the node.
     /// - `is_opening` queues requests instead of rejecting them, because the node should be
     ///   available shortly.
     pub(crate) fn publish_with(
         &self,
         to: &NodeState,
-        transient: Option<Transient>,
+        cause: Option<Cause>,
         replicas: u32,
         is_opening: bool,
     ) {
-        let Some(next) = self.snapshot.borrow().then(to, transient, replicas, is_opening) else {
+        let Some(next) = self.snapshot.borrow().then(to, cause, replicas, is_opening) else {
             // The current snapshot already has these values.
             return;
         };

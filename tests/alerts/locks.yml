@@ -123,3 +123,23 @@ tests:
     alert_rule_test:
       - {eval_time: 0m, alertname: LockLost, exp_alerts: []}
       - {eval_time: 10m, alertname: LockLost, exp_alerts: []}
+
+  - name: node fires after five minutes without a vote, in whichever states
+    interval: 1m
+    input_series:
+      - series: quorumlock_node{instance="a", node="r1:6379", state="unreachable"}
+        values: 0x4 1x2 0x20
+      - series: quorumlock_node{instance="a", node="r1:6379", state="quarantined"}
+        values: 0x7 1x4 0x20
+      - series: quorumlock_node{instance="a", node="r2:6379", state="unreachable"}
+        values: 0x4 1x1 0x20
+      - series: quorumlock_node{instance="a", node="r3:6379", state="voting"}
+        values: 1x30
+    alert_rule_test:
+      - {eval_time: 9m, alertname: LockNodeNotVoting, exp_alerts: []}
+      - eval_time: 11m
+        alertname: LockNodeNotVoting
+        exp_alerts:
+          - exp_labels: {node: "r1:6379"}
+            exp_annotations: {summary: "r1:6379 has not voted for 5 minutes"}
+      - {eval_time: 14m, alertname: LockNodeNotVoting, exp_alerts: []}

@@ -25,6 +25,7 @@ mod runtimes;
 mod builder;
 mod operations;
 mod maintenance;
+mod spare;
 mod compat;
 #[cfg(feature = "cli")]
 mod cli;

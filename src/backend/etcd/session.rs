@@ -31,6 +31,7 @@ use crate::{
             renewal::Renewals,
         },
         local_queue::LocalQueues,
+        node_outages,
         status::{NodeState, StatusReceiver},
     },
     runtime::{Clock, Environment, Mutex},
@@ -90,6 +91,7 @@ impl Session {
             monitors.push(AbortOnDropHandle::new(spawner.spawn(probes)));
             nodes.push(status);
         }
+        node_outages::start_logging(&nodes, spawner);
 
         // The scheduler pauses new leases while its renewals are backlogged.
         let throttled = Arc::clone(&members);

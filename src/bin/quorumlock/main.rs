@@ -120,12 +120,11 @@ fn fleet_for(hold: &mut Hold, servers: Servers) -> Result<Fleet, Failure> {
 }
 
 async fn dispatch(Arguments { servers, action }: Arguments) -> Result<End, Failure> {
+    let is_service = matches!(action, Action::Lead(_) | Action::Cron(_));
     if servers.verbose > 0 {
-        verbose::enable(servers.verbose);
-    } else if matches!(action, Action::Lead(_) | Action::Cron(_)) {
+        verbose::enable(servers.verbose, is_service);
+    } else if is_service {
         verbose::enable_warnings();
-    } else {
-        verbose::record_outages();
     }
 
     match action {

@@ -4,3 +4,5 @@ mod watch;
 pub(crate) mod readiness;
 pub(crate) mod admin;
 mod revoke;
+#[cfg(feature = "cli")]
+mod outages;

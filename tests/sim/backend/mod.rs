@@ -7,3 +7,4 @@ mod quorum;
 mod records;
 mod fleet;
 mod outage_log;
+mod node_outages;

@@ -3,9 +3,12 @@
 use std::{fmt, time::Duration};
 
 use crate::{
-    backend::redis::{
-        protocol::{MarkState, Marker, marker::Cause},
-        safety::admission::{Fleet, InspectedNode, Observation},
+    backend::{
+        redis::{
+            protocol::{MarkState, Marker, marker::Cause},
+            safety::admission::{Fleet, InspectedNode, Observation},
+        },
+        status,
     },
     types::{DEFAULT_TTL, millis},
 };
@@ -40,6 +43,15 @@ pub(crate) enum QuarantineReason {
     StateEvicted,
     /// A client has marked this server process under the name of another node.
     OtherName,
+}
+
+impl QuarantineReason {
+    pub(crate) fn cause(self) -> Option<status::Cause> {
+        if self == Self::YoungServer {
+            return Some(status::Cause::YoungServer);
+        }
+        (self == Self::OtherName).then_some(status::Cause::OtherName)
+    }
 }
 
 impl fmt::Display for QuarantineReason {

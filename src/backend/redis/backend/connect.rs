@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::{
     backend::{
         redis::admission::QuarantineReason,
-        status::{NodeEvents, NodeState, NodeStatus, StatusReceiver, Transient},
+        status::{Cause, NodeEvents, NodeState, NodeStatus, StatusReceiver},
     },
     runtime::due_after,
     types::{ConnectError, NodeFailure, NodeName, NodeOutcome, NodeReport, NodeReports, majority},
@@ -99,11 +99,11 @@ pub(crate) async fn wait_for_quorum(
 }
 
 /// Returns a node's status and its cause. A server that is loading its data counts as joining.
-fn observe(node: &StatusReceiver) -> (NodeStatus, Option<Transient>) {
+fn observe(node: &StatusReceiver) -> (NodeStatus, Option<Cause>) {
     let (mut status, cause) = node.status_and_cause();
     if status.state.is_loading() {
         status.state = NodeState::Joining;
-        return (status, Some(Transient::Loading));
+        return (status, Some(Cause::Loading));
     }
     (status, cause)
 }
@@ -131,7 +131,7 @@ impl QuorumWait {
         Self { started, connect_deadline, grace_since: None, awaits_young: false }
     }
 
-    fn note_young_server(&mut self, observed: &[NodeStatus], causes: &[Option<Transient>]) {
+    fn note_young_server(&mut self, observed: &[NodeStatus], causes: &[Option<Cause>]) {
         if self.awaits_young || count_settled(observed) < majority::quorum(observed.len()) {
             return;
         }
@@ -156,11 +156,7 @@ impl QuorumWait {
     }
 
     /// Returns the deadline for the next change of a node's state, or `None` if connecting is done.
-    fn deadline(
-        &mut self,
-        observed: &[NodeStatus],
-        causes: &[Option<Transient>],
-    ) -> Option<Instant> {
+    fn deadline(&mut self, observed: &[NodeStatus], causes: &[Option<Cause>]) -> Option<Instant> {
         let settled = count_settled(observed);
         let final_deadline = self.final_deadline(observed);
         if settled < majority::quorum(observed.len()) {
@@ -205,7 +201,7 @@ fn missing_votes(observed: &[NodeStatus]) -> usize {
 /// error is returned in `Ok`, to be reported at the timeout.
 fn check_fitness(
     observed: &[NodeStatus],
-    causes: &[Option<Transient>],
+    causes: &[Option<Cause>],
 ) -> Result<Option<ConnectError>, ConnectError> {
     let mut replica_error = None;
     for (NodeStatus { node, state, .. }, cause) in observed.iter().zip(causes) {
@@ -214,7 +210,7 @@ fn check_fitness(
         }
         if let NodeState::Refused { why } = state {
             let unfit = ConnectError::Unfit { node: node.clone(), reason: why.clone() };
-            if *cause != Some(Transient::Replica) {
+            if *cause != Some(Cause::Replica) {
                 return Err(unfit);
             }
             replica_error = Some(unfit);
@@ -241,9 +237,9 @@ fn check_connected(
 }
 
 /// Whether a quorum needs the nodes that have replied, and are being inspected.
-fn needs_joining_nodes(observed: &[NodeStatus], causes: &[Option<Transient>]) -> bool {
+fn needs_joining_nodes(observed: &[NodeStatus], causes: &[Option<Cause>]) -> bool {
     let joining = observed.iter().filter(|status| status.state == NodeState::Joining).count();
-    let loading = causes.iter().filter(|cause| **cause == Some(Transient::Loading)).count();
+    let loading = causes.iter().filter(|cause| **cause == Some(Cause::Loading)).count();
     match missing_votes(observed) {
         0 => false,
         // Loading can take long, so it is only awaited if that completes a quorum. Any other node
@@ -261,13 +257,13 @@ fn grace(observed: &[NodeStatus]) -> Duration {
 /// Returns a server that has just started and the end of its wait, if no quorum exists without such servers.
 fn blocking_young_server<'a>(
     observed: &'a [NodeStatus],
-    causes: &[Option<Transient>],
+    causes: &[Option<Cause>],
 ) -> Option<(&'a NodeName, Instant)> {
     let mut young = None;
     let mut usable = 0_usize;
     for (status, cause) in observed.iter().zip(causes) {
         match (&status.state, cause) {
-            (NodeState::Quarantined { until: Some(until), .. }, Some(Transient::YoungServer)) => {
+            (NodeState::Quarantined { until: Some(until), .. }, Some(Cause::YoungServer)) => {
                 young = Some((&status.node, *until));
             }
             (NodeState::Unreachable { .. } | NodeState::Quarantined { .. }, _) => {}

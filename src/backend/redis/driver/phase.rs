@@ -2,7 +2,7 @@
 
 use crate::backend::{
     redis::{protocol::Marker, safety::admission::Refusal},
-    status::{NodeState, Transient},
+    status::{Cause, NodeState},
 };
 
 /// Whether the node may vote on this connection.
@@ -17,7 +17,7 @@ pub(super) enum Phase {
     Excluded {
         state: NodeState,
         /// The cause of `state`, if `connect` waits it out.
-        transient: Option<Transient>,
+        cause: Option<Cause>,
     },
     /// The node is reported as voting, but votes are deferred until its marker is confirmed. A client
     /// that only inspects gets no further than this.
@@ -32,8 +32,8 @@ pub(super) enum Phase {
 impl Phase {
     /// Returns the phase of a node that may not vote, possibly because of a `refusal`.
     pub(super) fn excluded(state: NodeState, refusal: Option<&Refusal>) -> Self {
-        let transient = matches!(refusal, Some(Refusal::Replica)).then_some(Transient::Replica);
-        Self::Excluded { state, transient }
+        let cause = matches!(refusal, Some(Refusal::Replica)).then_some(Cause::Replica);
+        Self::Excluded { state, cause }
     }
 
     /// Returns the state that is reported for this phase.

@@ -1,11 +1,8 @@
 //! Prints the library's log events: those that `--verbose` selects, or warnings for `lead` and `cron`.
 
-use std::{
-    io::{self, Write},
-    sync::Mutex,
-};
+use std::io::{self, Write};
 
-use tracing::Level;
+use tracing::{Level, level_filters::LevelFilter};
 use tracing_subscriber::{filter::Targets, fmt, layer::SubscriberExt};
 
 use crate::output::{
@@ -13,43 +10,37 @@ use crate::output::{
     show::printable,
 };
 
-/// The latest warning that [`record_outages`] has kept.
-static OUTAGE: Mutex<Option<String>> = Mutex::new(None);
+/// Selects the library's events up to `level`. Dependencies may log requests, which contain credentials.
+///
+/// A command that `reports_nodes` itself, and sooner, omits the library's report.
+fn own_events(level: Level, reports_nodes: bool) -> Targets {
+    let own = Targets::new().with_target("quorumlock", level);
+    if reports_nodes {
+        return own.with_target("quorumlock::backend::node_outages", LevelFilter::OFF);
+    }
+    own
+}
 
 /// `verbosity` is the number of `-v` flags.
-pub(crate) fn enable(verbosity: u8) {
+pub(crate) fn enable(verbosity: u8, reports_nodes: bool) {
     let level = match verbosity {
         ..=1 => Level::INFO,
         2 => Level::DEBUG,
         _ => Level::TRACE,
     };
 
-    // Dependencies may log requests, which contain credentials.
-    let own = Targets::new().with_target("quorumlock", level);
+    let own = own_events(level, reports_nodes);
     let subscriber = fmt().with_max_level(level).with_target(false).with_writer(|| Escaped);
     tracing::subscriber::set_global_default(subscriber.finish().with(own)).ok();
 }
 
 /// Prints warnings in the format of the CLI's own messages.
 pub(crate) fn enable_warnings() {
-    let own = Targets::new().with_target("quorumlock", Level::WARN);
+    let reports_nodes = true;
+    let own = own_events(Level::WARN, reports_nodes);
     let subscriber = fmt().without_time().with_level(false).with_target(false);
     tracing::subscriber::set_global_default(subscriber.with_writer(|| Escaped).finish().with(own))
         .ok();
-}
-
-/// Keeps the library's warning of failing acquisitions for [`take_outage`], instead of printing it.
-pub(crate) fn record_outages() {
-    let outages = Targets::new().with_target("quorumlock::backend::outage_log", Level::WARN);
-    let subscriber = fmt().without_time().with_level(false).with_target(false);
-    tracing::subscriber::set_global_default(
-        subscriber.with_writer(|| Recorded).finish().with(outages),
-    )
-    .ok();
-}
-
-pub(crate) fn take_outage() -> Option<String> {
-    OUTAGE.lock().ok()?.take()
 }
 
 /// Whether the library's warnings are printed, so that a message with the same content is redundant.
@@ -72,22 +63,6 @@ struct Escaped;
 impl Write for Escaped {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         note(&printable(String::from_utf8_lossy(event).trim()));
-        Ok(event.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// Stores each write, which is one event, in [`OUTAGE`].
-struct Recorded;
-
-impl Write for Recorded {
-    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        if let Ok(mut outage) = OUTAGE.lock() {
-            *outage = Some(printable(String::from_utf8_lossy(event).trim()));
-        }
         Ok(event.len())
     }
 

@@ -9,7 +9,7 @@ use futures::FutureExt;
 use quorumlock::{AcquireError, FencedGuard, Locker, Schedule};
 use tokio::sync::{Mutex, Notify};
 
-use super::{mode::Mode, outages, preview, session::Session};
+use super::{mode::Mode, outage, preview, session::Session};
 use crate::{
     args::{Cron, Task},
     exit::End,
@@ -98,7 +98,7 @@ impl Runner<'_> {
 
         tokio::select! {
             Err(error) = scheduler => Stop::SchedulerFailed(error),
-            never = outages::report(locker) => never,
+            never = outage::report_nodes(locker) => never,
         }
     }
 

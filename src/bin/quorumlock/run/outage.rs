@@ -1,23 +1,35 @@
-//! Reports servers that keep a waiting run from its lock. Such a run would otherwise hang silently under cron.
+//! Reports outages, during which a waiting command would otherwise hang silently.
 
-use std::time::Duration;
+use std::{future::pending, time::Duration};
 
-use quorumlock::Locker;
+use quorumlock::{Locker, OutageChange};
 use tokio::time::sleep;
 
-use super::wait::{is_busy_file, is_quarantined, node_states};
+use super::wait::{is_busy_file, node_states};
 use crate::{
     clock,
-    output::{
-        failure::note,
-        verbose::{prints_warnings, take_outage},
-    },
+    output::{failure::note, show::printable, verbose::prints_warnings},
+    settings::config::explain,
 };
 
 /// Shorter outages are routine, and any output makes cron send a mail.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Prints each cause of a node's outage once, and the recovery. Never resolves.
+pub(super) async fn report_nodes<T>(locker: &Locker) -> T {
+    let mut outages = locker.node_outages();
+    while let Some((status, change)) = outages.next().await {
+        if change == OutageChange::Recovered {
+            note(&format!("{} is available again", status.node));
+        } else {
+            note(&format!("{} is unavailable: {}", status.node, explain(&status.state)));
+        }
+    }
+    pending().await
+}
+
+/// An outage that keeps a run from its lock.
 #[derive(Debug, Default)]
 pub(super) struct Outage {
     since: Option<Duration>,
@@ -34,17 +46,18 @@ impl Outage {
     }
 
     fn observe(&mut self, locker: &Locker, name: &str) {
-        // Nodes that vote can still reject this lock, as an ACL for its key does.
-        let rejection = take_outage().filter(|warning| warning.contains("server error"));
-        if let Some(rejection) = rejection.filter(|_| locker.is_ready() && !self.is_reported) {
-            self.is_reported = true;
-            note(&format!("still waiting for {name:?}: {rejection}"));
+        if self.is_reported || prints_warnings() {
+            return;
         }
 
-        // A quarantine ends by itself unless names are swapped, as does the wait for a turn on an SQLite file.
-        let is_ending = is_quarantined(locker) && !node_states(locker).contains("named_nodes");
-        let is_routine = locker.is_ready() || is_ending || is_busy_file(locker);
-        if is_routine || self.is_reported || prints_warnings() {
+        // Nodes that vote can still reject this lock, as an ACL for its key does.
+        if let Some(rejection) = locker.rejection().filter(|_| locker.is_ready()) {
+            self.is_reported = true;
+            return note(&format!("still waiting for {name:?}: {}", printable(&rejection)));
+        }
+
+        // The wait for a turn on an SQLite file also ends by itself.
+        if locker.is_ready() || locker.has_ending_quarantine() || is_busy_file(locker) {
             self.since = None;
             return;
         }

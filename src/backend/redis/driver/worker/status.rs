@@ -52,13 +52,13 @@ impl<N: Node> Worker<N> {
             state = self.writability.state().unwrap_or(state);
         }
 
-        let transient = match self.admission.transient() {
+        let cause = match self.admission.cause() {
             Some(cause) if state == *self.admission.node_state() => Some(cause),
             _ => None,
         };
         self.status_sender.publish_with(
             &state,
-            transient,
+            cause,
             self.admission.replicas(),
             self.is_opening(),
         );

@@ -1,0 +1,52 @@
+//! The warning of a fleet that has lost its spare.
+
+use tokio::time::sleep;
+use tracing::Level;
+
+use crate::{
+    fixture::one_client,
+    logs::Logs,
+    support::timing::{MINUTE, SECS},
+};
+
+fn about_votes(logs: &Logs) -> Vec<String> {
+    logs.take().into_iter().filter(|message| message.contains("nodes are voting")).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_client_warns_once_of_a_dead_node_and_logs_its_recovery() {
+    for (nodes, margin) in [(3, "2 of 3 nodes are voting, so no more"), (5, "so 1 more may fail")] {
+        let logs = Logs::default();
+        let _logging = logs.capture(Level::INFO);
+        let (cluster, locker) = one_client(nodes).await;
+        let name = locker.nodes()[1].node.to_string();
+
+        cluster.crash(1);
+        sleep(SECS(55)).await;
+        assert_eq!(about_votes(&logs), [""; 0]);
+        sleep(3 * MINUTE).await;
+        let [warning] = about_votes(&logs).try_into().unwrap();
+        for part in [&name, "not connected", margin] {
+            assert!(warning.contains(part), "{warning}");
+        }
+
+        cluster.restart(1);
+        sleep(SECS(20)).await;
+        let [recovery] = about_votes(&logs).try_into().unwrap();
+        assert!(recovery.contains(&format!("{name} is voting again")), "{recovery}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_rolling_restart_is_silent() {
+    let logs = Logs::default();
+    let _logging = logs.capture(Level::INFO);
+    let (cluster, _locker) = one_client(3).await;
+    for node in 0..3 {
+        cluster.crash(node);
+        sleep(SECS(55)).await;
+        cluster.restart(node);
+        sleep(SECS(20)).await;
+    }
+    assert_eq!(about_votes(&logs), [""; 0]);
+}

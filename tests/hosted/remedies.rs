@@ -1,6 +1,7 @@
 //! The first error of a connection names what has failed, and the whole remedy.
 
 use quorumlock::{FenceConnection, FencingToken, Locker, fenced::redis::Fence};
+use tokio::{io::AsyncWriteExt, net::TcpListener};
 
 use crate::support::{
     Proxy, Server,
@@ -144,4 +145,41 @@ async fn advised_rule_matches_a_prefix_with_glob_characters() {
 
     follow_advice(&server, &connect().await.unwrap_err().to_string());
     connect().await.unwrap().acquire("r").await.unwrap().release().await.unwrap();
+}
+
+#[tokio::test]
+async fn whitespace_around_a_password_is_named() {
+    let server = Server::with_args(&["--requirepass", "hunter2"]);
+    for (password, is_named) in [("hunter2%20", true), ("hunter2%0A%20", true), ("hunter3", false)]
+    {
+        let error = connect_error(&format!("redis://:{password}@{}", server.addr())).await;
+        assert_eq!(error.contains("whitespace"), is_named, "{error}");
+        assert!(!error.contains("hunter"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn protected_mode_gets_its_remedy_instead_of_a_longer_wait() {
+    // A real server accepts every client on loopback.
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("redis://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        let mut sockets = Vec::new();
+        while let Ok((mut socket, _)) = listener.accept().await {
+            socket.write_all(b"-DENIED Redis is running in protected mode because\r\n").await.ok();
+            sockets.push(socket);
+        }
+    });
+
+    let error = connect_error(&url).await;
+    assert!(error.contains("requirepass") && !error.contains("start later"), "{error}");
+    let error = connect_error(&format!("redis://127.0.0.1:{}", free_port())).await;
+    assert!(error.contains("start later"), "{error}");
+}
+
+#[cfg(feature = "etcd")]
+#[tokio::test]
+async fn option_for_another_backend_names_the_remedy() {
+    let error = Locker::builder().urls("etcd://127.0.0.1:1").existing_fleet().connect_lazy();
+    assert!(error.unwrap_err().to_string().ends_with("; remove that option"));
 }

@@ -338,3 +338,39 @@ async fn insecure_fragment_is_refused_with_the_name_of_the_option() {
         assert!(error.contains("TlsOptions::danger_skip_verification()"), "{error}");
     }
 }
+
+/// Returns the first scheme that `message` recommends.
+fn advised_scheme(message: &str) -> &str {
+    let (before, _) = message.split_once("://").expect(message);
+    before.rsplit(' ').next().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn advice_for_a_cluster_or_a_sentinel_keeps_tls() {
+    let pki = Pki::for_name("127.0.0.1");
+    let (cluster, master) = (TlsServer::cluster(&pki, &[]), TlsServer::start(&pki, &[]));
+    let sentinel = TlsServer::sentinel(&pki, &master);
+    let client = |url: String| builder().urls(url).tls(pki.trusted());
+
+    for (server, database, query) in
+        [(&cluster, "", ""), (&cluster, "/12", ""), (&sentinel, "", "?sentinelServiceName=m")]
+    {
+        let error = client(server.url() + database).connect().await.unwrap_err();
+        assert!(matches!(error, ConnectError::Unfit { .. }), "{error}");
+        let scheme = advised_scheme(&error.to_string()).to_owned();
+        assert_locks_work(client(format!("{scheme}://127.0.0.1:{}{query}", server.port))).await;
+    }
+}
+
+#[tokio::test]
+async fn old_client_certificate_names_the_remedy() {
+    // The first bytes of the signed part are the version. In base64, these are those of 3 and of 1.
+    let pki = Pki::for_name("127.0.0.1");
+    let pem = String::from_utf8(pki.pem("cert")).unwrap();
+    let encodings = [("oAMCAQI", "oAMCAQA"), ("AwIBAg", "AwIBAA"), ("ADAgEC", "ADAgEA")];
+    let (new, old) = encodings.into_iter().find(|(new, _)| pem[..60].contains(new)).expect(&pem);
+
+    let tls = pki.trusted().client_certificate_pem(pem.replacen(new, old, 1), pki.pem("key"));
+    let error = single("rediss://127.0.0.1:1").tls(tls).connect_lazy().unwrap_err().to_string();
+    assert!(error.contains("client certificate is X.509 version 1"), "{error}");
+}

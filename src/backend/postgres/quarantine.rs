@@ -86,7 +86,8 @@ fn reason(cause: &str) -> String {
         "crash" => format!("PostgreSQL crashed and may have lost locks; {ADMIT}; {TRUST}"),
         "failover" => format!("PostgreSQL failed over and may have lost locks; {ADMIT}; {TRUST}"),
         "restore" => format!(
-            "the schema quorumlock was restored, emptied or recreated, and may have lost locks; {ADMIT}"
+            "the schema quorumlock is new, or was restored, emptied or recreated and may have lost locks; \
+             with existing_fleet, a new database also waits once, for 60 s by default; {ADMIT}"
         ),
         "outdated" => format!(
             "{UNKNOWN}; for shorter quarantines, upgrade the schema as `quorumlock doctor` describes, or {TRUST}"

@@ -222,6 +222,12 @@ fn syntax_error(expression: &str) -> ScheduleError {
             or use `quorumlock run --once-per 10m NAME COMMAND; exec quorumlock cron NAME SCHEDULE COMMAND`";
         return ScheduleError::new("expression", expression, reason);
     }
+    if let Some(zone) = expression.split_whitespace().find_map(misplaced_zone) {
+        let reason = format!(
+            "a time zone goes first, as in CRON_TZ={zone} 0 6 * * *, or in the option --tz of the CLI"
+        );
+        return ScheduleError::new("expression", expression, &reason);
+    }
     if is_shorthand(expression) {
         let reason = "expected @hourly, @daily, @weekly, @monthly, @yearly or @every with a period";
         return ScheduleError::new("expression", expression, reason);
@@ -233,6 +239,12 @@ fn syntax_error(expression: &str) -> ScheduleError {
     let reason = "expected five fields (minute, hour, day of month, month, day of week), \
         optionally after a seconds field";
     ScheduleError::new("expression", expression, reason)
+}
+
+/// Returns the time zone that a word of an expression names, with or without a prefix such as `TZ=`.
+fn misplaced_zone(word: &str) -> Option<&str> {
+    let name = word.rsplit('=').next()?;
+    parse_zone(name).is_ok().then_some(name)
 }
 
 /// Finds the invalid field by parsing each one alone, because the parser does not report it.
@@ -255,6 +267,23 @@ fn invalid_field(expression: &str) -> Option<ScheduleError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn misplaced_zone_gets_a_form_that_parses() {
+        for expression in [
+            "0 6 * * * America/New_York",
+            "America/New_York 0 6 * * *",
+            "0 0 6 * * * UTC",
+            "0 6 * * * TZ=Europe/Berlin",
+            "@daily Asia/Tokyo",
+        ] {
+            let error = ZonedCron::parse(expression, "UTC").unwrap_err().to_string();
+            let (_, advice) = error.split_once("as in ").expect(&error);
+            let (advised, rest) = advice.split_once(',').unwrap();
+            let (zone, fields) = split_zone(advised).unwrap();
+            assert!(ZonedCron::parse(fields, zone).is_ok() && rest.contains("--tz"), "{error}");
+        }
+    }
 
     #[test]
     fn error_names_the_field() {

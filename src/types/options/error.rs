@@ -106,7 +106,7 @@ pub enum OptionsError {
         max: Duration,
     },
     /// The backend does not support an option or operation.
-    #[error("{name} is not supported on {backend}")]
+    #[error("{name} is not supported on {backend}{}", remedy(.name))]
     Unsupported {
         /// The option or operation.
         name: &'static str,
@@ -134,4 +134,17 @@ pub enum OptionsError {
         /// The name of the option.
         name: &'static str,
     },
+}
+
+/// The advice for an unsupported option. Removing one that protects the connection is no remedy.
+fn remedy(option: &str) -> &'static str {
+    match option {
+        "existing_fleet" | "raw_lock_keys" | "trust_durability" | "allow_eviction"
+        | "serverless" | "max_in_flight" | "listen_url" => "; remove that option",
+        "named_nodes" => "; list the URLs without names",
+        "credentials" => "; put the user and password in the URL instead",
+        "the tls option" => "; set TLS in the URL instead, as with ssl-mode and ssl-ca on MySQL",
+        "danger_skip_verification" => "; set the server's CA with ca_file instead",
+        _ => "",
+    }
 }

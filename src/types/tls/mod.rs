@@ -150,8 +150,17 @@ impl TlsOptions {
             .map_err(|_| "the client key is not an unencrypted private key in PEM format")?;
         builder
             .with_client_auth_cert(certificates(&chain.text, "client certificate")?, key)
-            .map_err(|error| format!("cannot use the client certificate with this key: {error}"))
+            .map_err(|error| unusable_client_certificate(&error.to_string()))
     }
+}
+
+fn unusable_client_certificate(cause: &str) -> String {
+    if cause.contains("UnsupportedCertVersion") {
+        return "the client certificate is X.509 version 1; reissue it as version 3, with an extension \
+                such as extendedKeyUsage=clientAuth"
+            .to_owned();
+    }
+    format!("cannot use the client certificate with this key: {cause}")
 }
 
 pub(crate) fn read_identity([chain, key]: &[Source; 2]) -> Result<[Pem; 2], String> {

@@ -48,7 +48,8 @@ const READ_BATCH: usize = 250;
 const NO_EVICTION_COUNT: &str = "does not report evicted_keys, so the eviction of an unprotected lock goes \
     unnoticed and allows two holders: give every client the same version and ACL, and avoid raw keys";
 const BYPASSES_SENTINELS: &str = "sentinels monitor this server, but its URL bypasses them, so a failover can give a \
-    lock two holders: stop all clients, and switch them to one redis-sentinel://host:26379/mymaster URL";
+    lock two holders: stop all clients, and switch them to one rediss-sentinel://host:26379/mymaster URL \
+    (redis-sentinel:// without TLS)";
 const TIME_FORBIDDEN: &str = "forbids TIME in scripts, so waiters poll and locks are not protected from eviction: \
     ask the provider to allow it";
 
@@ -360,7 +361,7 @@ fn diagnosis(info: &str, denied: &str, client_unix_ms: u64, is_mirrored: bool) -
 
     let mut problems = Vec::new();
     if !server.is_master {
-        problems.push("is a replica: use the address of its master, or a redis-sentinel:// URL if sentinels manage it".to_owned());
+        problems.push("is a replica: use the address of its master, or if sentinels manage it, a rediss-sentinel:// URL (redis-sentinel:// without TLS)".to_owned());
     }
     if let Some(problem) = server.eviction_problem(is_mirrored) {
         problems.push(problem.to_owned());

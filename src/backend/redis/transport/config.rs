@@ -80,7 +80,7 @@ impl Endpoint {
             url: redacted(url),
             reason: "Redlock over several Sentinel or Cluster deployments is unsupported: choose one deployment, \
                      and use one URL that lists only its seeds, as in redis-cluster://a:6379,b:6379 or \
-                     redis-sentinel://a:26379,b:26379/mymaster; with seeds of different deployments, \
+                     redis-sentinel://a:26379,b:26379/mymaster, which start with rediss for TLS; with seeds of different deployments, \
                      a lock can get two holders"
                 .to_owned(),
         })?;
@@ -163,7 +163,7 @@ fn parse(text: &str) -> Result<Endpoint, String> {
     let (scheme, rest) = split_scheme(text).ok_or(if text.contains("://") {
         "the URL must start with its scheme; remove any quotes, variable name or command before it"
     } else {
-        "no scheme, such as redis://"
+        "no scheme, such as rediss:// (redis:// without TLS)"
     })?;
     let (kind, requires_tls) = Kind::of_scheme(&scheme.to_ascii_lowercase())?;
 
@@ -254,7 +254,8 @@ fn parse_syntax(kind: Kind, rest: &str) -> Result<Url, String> {
             }
             Kind::Standalone | Kind::Unix => {
                 "invalid host; for a quorum of independent masters, each URL needs its own scheme; \
-                 for the seeds of one deployment, use redis-cluster:// or redis-sentinel://"
+                 for the seeds of one deployment, use rediss-cluster:// or rediss-sentinel:// \
+                 (redis-cluster:// or redis-sentinel:// without TLS)"
             }
         }
         .into());
@@ -273,7 +274,9 @@ fn check_query(kind: Kind, url: &Url) -> Result<(), String> {
     let known = [&COMMON_PARAMETERS, kind.parameters()].concat();
     let accepted = [&*known, &TLS_PARAMETERS, &IGNORED_PARAMETERS].concat();
     if kind != Kind::Cluster && parameter(url, "shards").is_some() {
-        return Err("`shards` requires a redis-cluster:// URL".into());
+        return Err(
+            "`shards` requires a rediss-cluster:// URL (redis-cluster:// without TLS)".into()
+        );
     }
     if url.query_pairs().any(|(name, _)| !accepted.contains(&&*name)) {
         return Err(format!("unknown query parameter; expected one of {}", known.join(", ")));
@@ -314,7 +317,7 @@ fn check_tls_parameters(url: &Url, requires_tls: bool) -> Result<(), &'static st
         };
         if wants_tls != requires_tls {
             return Err(
-                "a parameter contradicts the scheme; use rediss:// with TLS, and redis:// without",
+                "a parameter contradicts the scheme; the scheme starts with rediss for TLS, and with redis otherwise",
             );
         }
     }

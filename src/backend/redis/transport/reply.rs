@@ -10,7 +10,7 @@ use fred::{
 use crate::{
     backend::{
         certificate_advice::{CA_AS_SERVER, OLD_VERSION},
-        redis::protocol::script::of_script,
+        redis::{protocol::script::of_script, safety::admission::Refusal},
     },
     types::{Credentials, ErrorCode, GenericError, NodeFailure, redis_error::is_migration},
 };
@@ -20,8 +20,12 @@ pub(super) const CLOSED: &str = "the connection was closed";
 pub(super) const CLOSED_IN_HANDSHAKE: &str = "the connection was closed during the handshake; the address may lead to \
     an unsupported proxy, such as twemproxy, or to a proxy whose server is down";
 pub(super) const ANNOUNCED_ADDRESS: &str = "the master's announced address";
-const MISSING_PASSWORD: &str =
-    "the server requires a password (NOAUTH); add it to the URL, as in redis://:password@host";
+const MISSING_PASSWORD: &str = "the server requires a password (NOAUTH); add it after the URL's scheme, as in ://:password@host";
+const PROTECTED_MODE: &str = "the server is in protected mode, and accepts only local clients; give it a \
+    password with requirepass or an ACL, and add that to the URL";
+const SOCKET_PERMISSION: &str = "for a Unix socket, give this user access to it and its directory, as with \
+    the server's unixsocketperm and group";
+const WHITESPACE: &str = "the password starts or ends with whitespace, which is not trimmed";
 
 /// Converts a key's value to text. Other lock libraries store random bytes, and escaping keeps their
 /// owners distinct.
@@ -95,14 +99,29 @@ pub(super) fn not_connected(
         || ErrorCode::NoPerm.appears_in(details)
         || details.contains("DB index");
 
+    // This leaves the node unreachable, so that a quorum of other nodes still connects.
+    if details.contains("running in protected mode") {
+        return unreachable(PROTECTED_MODE);
+    }
+    if details.contains("SELECT is not allowed in cluster mode") {
+        return unfit(format!(
+            "{}; remove the database, because a Cluster has only 0",
+            Refusal::Cluster
+        ));
+    }
+
     #[expect(clippy::wildcard_enum_match_arm, reason = "the variants depend on fred features")]
     match error.kind() {
         ErrorKind::Timeout => timed_out(uses_tls),
         ErrorKind::IO if !uses_tls && details.contains("ConnectionReset") => unreachable(&format!(
-            "{CLOSED_IN_HANDSHAKE}; if the server expects TLS on this port, use rediss://"
+            "{CLOSED_IN_HANDSHAKE}; if the server expects TLS on this port, write rediss for \
+             redis in the scheme, as in rediss://, rediss-cluster:// or rediss-sentinel://"
         )),
         ErrorKind::IO | ErrorKind::Canceled if is_closed(&io_message(details)) => {
             unreachable(CLOSED_IN_HANDSHAKE)
+        }
+        ErrorKind::IO if details.contains("PermissionDenied") => {
+            unreachable(&format!("{}; {SOCKET_PERMISSION}", io_message(details)))
         }
         ErrorKind::IO => unreachable(&io_message(details)),
         // fred reports this when the connection closes during `AUTH`.
@@ -113,12 +132,19 @@ pub(super) fn not_connected(
         _ if sent.is_none() && ErrorCode::of(details) == Some(ErrorCode::NoAuth) => {
             unfit(MISSING_PASSWORD.to_owned())
         }
-        ErrorKind::Auth | ErrorKind::Config | ErrorKind::Url => {
-            unfit(without_password(details, sent))
-        }
-        _ if is_permanent => unfit(without_password(details, sent)),
+        ErrorKind::Auth | ErrorKind::Config | ErrorKind::Url => rejected_handshake(details, sent),
+        _ if is_permanent => rejected_handshake(details, sent),
         _ => unreachable(&without_password(details, sent)),
     }
+}
+
+fn rejected_handshake(reply: &str, sent: Option<&Credentials>) -> NodeFailure {
+    let reason = without_password(reply, sent);
+    let has_whitespace = sent.is_some_and(|sent| sent.password.trim() != sent.password);
+    if has_whitespace && reply.contains("WRONGPASS") {
+        return unfit(format!("{}; {WHITESPACE}", reason.trim_end_matches('.')));
+    }
+    unfit(reason)
 }
 
 /// Whether a result of [`io_message`] means that the peer closed the connection.
@@ -203,6 +229,15 @@ mod tests {
         let sent = Credentials::password("hunter2");
         assert!(!without_password("ERR bad token hunt...", Some(&sent)).contains("hunt"));
         assert_eq!(without_password("DENIED", Some(&sent)), "DENIED");
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn denied_socket_names_the_remedy() {
+        let denied = std::io::Error::from_raw_os_error(13);
+        let failure = not_connected(&denied.into(), false, None);
+        assert!(failure.to_string().contains("unixsocketperm"), "{failure}");
+        assert_eq!(failure.obstacle(), Some(crate::types::node::Obstacle::Setup));
     }
 
     #[test]

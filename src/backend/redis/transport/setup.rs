@@ -14,7 +14,8 @@ use crate::{
 
 const NO_RUN_ID: &str = "INFO reports no usable run_id, so restarts and failovers cannot be detected; if this is a \
     serverless service that never loses an acknowledged write, use its URL alone, with serverless()";
-const IS_SENTINEL: &str = "it is a sentinel, not a data server; use redis-sentinel://host:port?sentinelServiceName=<master name>";
+const IS_SENTINEL: &str = "it is a sentinel, not a data server; use \
+    rediss-sentinel://host:port?sentinelServiceName=<master name> (redis-sentinel:// without TLS)";
 
 impl Commands {
     /// Identifies this connection and kills the `stale` ones. Also returns whether all of them are

@@ -4,7 +4,10 @@ use std::io::ErrorKind;
 
 use sqlx::{Error, mysql::MySqlDatabaseError};
 
-use crate::backend::{certificate_advice::advise_ca, store::error::StoreError};
+use crate::backend::{
+    certificate_advice::{OLD_VERSION, advise_ca},
+    store::error::StoreError,
+};
 
 pub(super) const DUPLICATE_KEY: u16 = 1062;
 pub(super) const SYNTAX: u16 = 1064;
@@ -116,7 +119,12 @@ pub(super) fn of_connection(error: Error) -> StoreError {
     let is_final = matches!(&error, Error::Tls(_) | Error::Configuration(_))
         || matches!(&error, Error::Io(cause) if cause.kind() == ErrorKind::InvalidData);
     let is_final = is_final || error.to_string().contains("authentication plugin");
-    if is_final {
+    // The server's certificate is rejected during I/O, and the client's before that.
+    if matches!(&error, Error::Tls(_)) && error.to_string().contains(OLD_VERSION.0) {
+        StoreError::rejected(
+            "the certificate in ssl-cert is X.509 version 1; reissue it as version 3",
+        )
+    } else if is_final {
         StoreError::rejected(advise_ca(error.to_string(), "ssl-ca in the URL"))
     } else {
         of_statement(error)

@@ -128,7 +128,7 @@ impl Wait {
                     }
                 }
                 Err(error @ ConnectError::Unfit { .. }) => {
-                    return Err(Failure::new(End::NoQuorum, &explain(&error)));
+                    return Err(Failure::new(End::NoQuorum, &fleet.explain(&error)));
                 }
                 Err(error) => return Err(Failure::new(End::Usage, &explain(&error))),
             }

@@ -113,7 +113,8 @@ pub(crate) fn explain(error: &impl ToString) -> String {
     if message.contains("NOAUTH") {
         format!("{}; or set password_file in the config file", message.trim_end_matches('.'))
     } else if message.contains("existing_fleet is not supported") {
-        format!("{message}; remove that setting, --existing-fleet or QUORUMLOCK_EXISTING_FLEET")
+        message
+            .replace("that option", "that setting, --existing-fleet or QUORUMLOCK_EXISTING_FLEET")
     } else {
         message
     }

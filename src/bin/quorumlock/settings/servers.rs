@@ -221,8 +221,18 @@ impl Fleet {
             let is_unavailable =
                 matches!(error, ConnectError::NoQuorum { .. } | ConnectError::Unfit { .. });
             let end = if is_unavailable { End::NoQuorum } else { End::Usage };
-            Failure::new(end, &printable(&explain(&error)))
+            Failure::new(end, &printable(&self.explain(&error)))
         })
+    }
+
+    /// Describes a connection error. On Redis, the library itself names whitespace in a password.
+    pub(crate) fn explain(&self, error: &ConnectError) -> String {
+        let message = explain(error);
+        let is_rejected = matches!(error, ConnectError::Unfit { .. });
+        if is_rejected && !self.is_redis() && self.password.trim() != self.password {
+            return format!("{message}; the text in password_file starts or ends with whitespace");
+        }
+        message
     }
 
     fn track(&self, locker: &Locker) {

@@ -156,9 +156,9 @@ impl Arguments {
             _ => Vec::new(),
         };
         let environment = results::environment(self.plan);
-        if !self.scenarios.is_empty() && runs.iter().any(|run| run.environment != environment) {
-            return Err("the saved results come from another commit or machine; run all scenarios without --update".into());
-        }
+        // Rounds from another commit or machine are not comparable.
+        let is_repeated = |run: &Run| self.scenarios.iter().any(|(name, _)| run.scenario == *name);
+        runs.retain(|run| run.environment == environment || !is_repeated(run));
 
         let mut failed = Vec::new();
         let mut data = Dataset::default();

@@ -111,5 +111,13 @@ fn method(data: &Dataset, runs: &[Run]) -> String {
     if let Some(error) = errors.map(|figure| figure.spread().high).reduce(f64::max) {
         write!(text, " The largest error of a calibrated round trip was {error:.1}%.").ok();
     }
-    format!("{text}\n\nAll scenarios ran on a {}", runs[0].environment)
+
+    let usual = &runs[0].environment;
+    let others: Vec<_> = first_runs.values().filter(|run| run.environment != *usual).collect();
+    let which = if others.is_empty() { "All" } else { "Unless stated below, the" };
+    write!(text, "\n\n{which} scenarios ran on a {usual}").ok();
+    for run in others {
+        write!(text, "\n\n`{}` ran on a {}", run.scenario, run.environment).ok();
+    }
+    text
 }

@@ -12,10 +12,7 @@ use super::{
 };
 use crate::{
     runtime::Mutex,
-    types::{
-        AcquireError, ErrorCode, NodeFailure, NodeOutcome, NodeReport, NodeReports, blocking,
-        quorum,
-    },
+    types::{AcquireError, ErrorCode, NodeFailure, NodeOutcome, NodeReport, blocking, quorum},
 };
 
 /// How long a fault must last to be worth a warning.
@@ -81,9 +78,15 @@ impl OutageLog {
         self.record_error(error, Duration::ZERO);
     }
 
-    /// Records a failure that is not an acquisition's error. `nodes` describes each node.
-    pub(crate) fn request_failed(&self, nodes: &NodeReports) {
-        self.record(NO_QUORUM, &format_args!("[{nodes}]"), nodes, WARN_AFTER);
+    /// Records a request that has failed on every node.
+    #[cfg(feature = "etcd")]
+    pub(crate) fn request_failed(&self, nodes: &crate::types::NodeReports) {
+        self.record(NO_QUORUM, &format_args!("[{nodes}]"), nodes.as_slice(), WARN_AFTER);
+    }
+
+    /// Records that a call waits for the nodes, whose `states` are not ready.
+    pub(crate) fn found_unready(&self, states: &str) {
+        self.record(NO_QUORUM, &format_args!("[{states}]"), &[], WARN_AFTER);
     }
 
     /// Returns the warning of the current outage, if servers have rejected its requests.
@@ -127,7 +130,7 @@ impl OutageLog {
             let is_overload = error.count_failures(NodeFailure::is_overload)
                 >= blocking(attempt.nodes.as_slice().len());
             let reason = if is_overload { OVERLOAD } else { NO_QUORUM };
-            self.record(reason, attempt, &attempt.nodes, min_duration);
+            self.record(reason, attempt, attempt.nodes.as_slice(), min_duration);
         }
     }
 
@@ -144,7 +147,7 @@ impl OutageLog {
         &self,
         reason: &str,
         cause: &dyn Display,
-        nodes: &NodeReports,
+        nodes: &[NodeReport],
         min_duration: Duration,
     ) {
         let now = Instant::now();

@@ -350,7 +350,7 @@ async fn advice_for_a_cluster_or_a_sentinel_keeps_tls() {
     let pki = Pki::for_name("127.0.0.1");
     let (cluster, master) = (TlsServer::cluster(&pki, &[]), TlsServer::start(&pki, &[]));
     let sentinel = TlsServer::sentinel(&pki, &master);
-    let client = |url: String| builder().urls(url).tls(pki.trusted());
+    let client = |url: String| builder().urls(&url).tls(pki.trusted());
 
     for (server, database, query) in
         [(&cluster, "", ""), (&cluster, "/12", ""), (&sentinel, "", "?sentinelServiceName=m")]

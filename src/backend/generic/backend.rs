@@ -49,7 +49,13 @@ impl GenericBackend {
 }
 
 impl Locks for GenericBackend {
-    fn acquire<'a>(&'a self, name: &'a str, params: &'a LockParams, _: bool) -> Pending<'a, Grant> {
+    fn acquire<'a>(
+        &'a self,
+        name: &'a str,
+        identity: &'a Arc<str>,
+        params: &'a LockParams,
+        _: bool,
+    ) -> Pending<'a, Grant> {
         let unavailable = |cause| self.0.calls.unavailable(cause);
         let acquire = move |params| async move { self.0.acquire(name, identity, &params).await };
         let admitted = self.0.renewals.headroom.admit(name, *params, unavailable, acquire);

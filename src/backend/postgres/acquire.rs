@@ -25,6 +25,7 @@ use super::{
     pool::{Call, REQUEST_TIMEOUT},
     quarantine, replication,
     session::Session,
+    sql::Bytea,
 };
 use crate::{
     backend::{

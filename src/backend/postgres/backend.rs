@@ -58,7 +58,13 @@ impl PostgresBackend {
 }
 
 impl Locks for PostgresBackend {
-    fn acquire<'a>(&'a self, name: &'a str, params: &'a LockParams, _: bool) -> Pending<'a, Grant> {
+    fn acquire<'a>(
+        &'a self,
+        name: &'a str,
+        identity: &'a Arc<str>,
+        params: &'a LockParams,
+        _: bool,
+    ) -> Pending<'a, Grant> {
         let unavailable = |cause| self.0.pool.unavailable(cause);
         let acquire = move |params| async move { self.0.acquire(name, identity, &params).await };
         let admitted = self.0.renewals.headroom.admit(name, *params, unavailable, acquire);

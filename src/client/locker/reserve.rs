@@ -49,6 +49,7 @@ impl Locker {
         let waited = |error: AcquireError| error.waited(self.clock.now().since(called));
 
         let backend = self.backend_for(name);
+        let identity = self.identity()?;
         let mut polls = 0_u32;
         loop {
             // 1. Wait like any other call, until only the reserve has room.
@@ -56,14 +57,14 @@ impl Locker {
             let permit = tokio::select! {
                 biased;
                 permit = backend.headroom().reserve() => permit,
-                result = self.backend.acquire(name, &ordinary, is_fenced) => {
+                result = self.backend.acquire(name, identity, &ordinary, is_fenced) => {
                     return result.map_err(waited);
                 }
             };
 
             // 2. Take the lock unless it is held.
             let poll = LockParams { wait: left(), may_queue: false, ignores_load: true, ..*params };
-            match self.backend.acquire(name, &poll, is_fenced).await {
+            match self.backend.acquire(name, identity, &poll, is_fenced).await {
                 Ok(grant) => {
                     *used = Some(permit);
                     return Ok(grant);

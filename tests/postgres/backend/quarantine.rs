@@ -119,7 +119,9 @@ async fn existing_fleet_distrusts_a_new_schema_however_it_was_installed() {
             let builder = default(&server);
             let builder = if is_existing { builder.existing_fleet() } else { builder };
             let locker = builder.connect().await.unwrap();
-            assert_eq!(locker.try_acquire("a").await.is_err(), is_existing);
+            let error = locker.try_acquire("a").await.err().map(|error| error.to_string());
+            let is_explained = error.map(|error| error.contains("a new database also waits once"));
+            assert_eq!(is_explained, is_existing.then_some(true));
             assert_eq!(latest(&server), if is_existing { "restore 60" } else { "install 0" });
             assert_eq!(server.sql("SELECT quorumlock.length_ms(0)"), "10000", "the next one");
             locker.shutdown().await;

@@ -37,7 +37,7 @@ async fn identities_of_mixed_lengths_share_a_connection() {
     }
 
     cluster.restart(1);
-    for released in join_all(guards.into_iter().map(|guard| guard.release())).await {
+    for released in join_all(guards.into_iter().map(quorumlock::FencedGuard::release)).await {
         released.unwrap();
     }
     sleep(MS(100)).await;
@@ -93,7 +93,7 @@ async fn invalid_identity_fails_every_recipe_at_once() {
         for error in timeout(MS(1), Box::pin(calls)).await.unwrap() {
             assert!(error.contains(r#"the identity "detached lock" must be"#), "{error}");
         }
-        bad.with_identity("good").resume(&ticket).await.unwrap();
+        drop(bad.with_identity("good").resume(&ticket).await.unwrap());
     }
 }
 

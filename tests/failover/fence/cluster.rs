@@ -271,10 +271,12 @@ async fn calls_follow_the_slots_of_a_master_that_is_removed() {
     let keys = leaving.keys();
     let is_leaving = |name: &&String| keys.iter().any(|key| key == Fence::of(name).key());
     let mut moved: Vec<&String> = names.iter().filter(is_leaving).collect();
-    let kept = moved.pop().unwrap();
+    let [kept, on_first] = [(); 2].map(|()| moved.pop().unwrap());
     leaving.ok(&["FLUSHALL"]);
     target.command(&["CLUSTER", "BUMPEPOCH"]);
-    moved.iter().for_each(|name| move_slot(&cluster, name, target));
+    for name in &moved {
+        move_slot(&cluster, name, target);
+    }
 
     // Only some of the slots are used before the master leaves.
     let (used, unused) = moved.split_at(moved.len() / 2);
@@ -284,6 +286,17 @@ async fn calls_follow_the_slots_of_a_master_that_is_removed() {
     }
     let reconnections = connections_received(leaving) - before;
     assert!(used.len() > 20 && reconnections <= 1, "{reconnections}, with this test's own");
+
+    // The former owner is asked only once about a slot that has moved to the client's first node.
+    leaving.ok(&["FLUSHALL"]);
+    other.command(&["CLUSTER", "BUMPEPOCH"]);
+    move_slot(&cluster, on_first, other);
+    let commands = || leaving.info("stats")["total_commands_processed"].parse::<u64>().unwrap();
+    let before = commands();
+    for _ in 0..50 {
+        Fence::of(on_first).claim(&redis, TOKEN).await.unwrap();
+    }
+    assert!(commands() - before < 25);
 
     // The master's other slots do not depend on the client's first node.
     other.freeze();

@@ -40,11 +40,15 @@ async fn run(seed: u64) {
     let mut before = load.offer(rate, 2).await;
 
     let stalled: Vec<_> = nodes.filter(|_| dice.chance(80)).collect();
-    stalled.iter().for_each(|node| cluster.freeze(*node));
+    for node in &stalled {
+        cluster.freeze(*node);
+    }
     // Callers without a timeout would keep the servers busy long after a spike.
     let spike = if give_up_after == SECOND { dice.pick(&[1, 20]) } else { 1 };
     load.offer(spike * rate, dice.pick(&[1, 2, 3])).await;
-    stalled.iter().for_each(|node| cluster.thaw(*node));
+    for node in &stalled {
+        cluster.thaw(*node);
+    }
 
     load.offer(rate, 10).await;
     let mut after = load.offer(rate, 2).await;

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use quorumlock::{FencedGuard, Schedule};
-use tokio::time::{sleep, timeout};
+use quorumlock::{FencedGuard, LockOptions, Schedule};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     limited::{Limited, Shape},
     support::{
         bursts::Burst,
         load::{Call, Load},
-        timing::{HOUR, SECS},
+        timing::{HOUR, MS, SECS},
     },
 };
 
@@ -116,4 +116,16 @@ async fn callers_with_a_timeout_get_most_of_the_capacity() {
     let served = load.offer(150, 10).await.successes / 10;
     assert!(served >= capacity * 6 / 10, "{served} of {capacity}");
     assert_eq!(load.lost_locks(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_on_a_stalled_store_end_after_one_timeout() {
+    let (store, locker) = Limited::connect(Shape { declared: 64, ..SHAPE }).await;
+    store.disk().stalled_until = Instant::now() + HOUR;
+    let locker = locker.with_options(LockOptions::new().wait_timeout(SECS(1)));
+    let calls = (0..10).map(async |number| {
+        sleep(MS(10 * number)).await;
+        locker.acquire(&number.to_string()).await.unwrap_err()
+    });
+    timeout(SECS(4), join_all(calls)).await.unwrap();
 }

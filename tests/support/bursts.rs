@@ -102,10 +102,8 @@ impl Report {
 impl Burst {
     /// The number of calls that must succeed. A call that does not wait fails in an overload.
     pub fn min_successes(self) -> usize {
-        match self.call {
-            Call::TryAcquire | Call::TryPermit => self.calls.div_ceil(100),
-            _ => self.calls.div_ceil(4),
-        }
+        let waits = !matches!(self.call, Call::TryAcquire | Call::TryPermit);
+        self.calls.div_ceil(if waits { 4 } else { 100 })
     }
 
     /// Every kind of call, on a held name and on new names.

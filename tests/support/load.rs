@@ -49,6 +49,7 @@ impl Call {
     }
 }
 
+#[expect(clippy::needless_pass_by_value, reason = "`map_err` passes a value")]
 fn message(error: impl ToString) -> String {
     error.to_string()
 }
@@ -92,7 +93,7 @@ impl Caller {
                 }
             }
             Err(error) => {
-                *outcomes.errors.entry(error.replace(char::is_numeric, "")).or_default() += 1
+                *outcomes.errors.entry(error.replace(char::is_numeric, "")).or_default() += 1;
             }
         }
     }

@@ -289,6 +289,7 @@ impl Session {
         }
 
         let mut unstarted = Unstarted(None);
+        let deadline = self.calls.clock.now().plus(time_left);
         if let Some(attempts) = self.attempts.as_ref().filter(|_| !pacing.was_refused()) {
             let waited = params.wait.saturating_sub(time_left);
             let admitted = attempts.admit(claim.0.name(), params, waited).await;
@@ -297,6 +298,7 @@ impl Session {
             unstarted.0 = admitted.map_err(|_| self.calls.congested(CALL_TIMEOUT))?;
         }
 
+        let time_left = deadline.since(self.calls.clock.now());
         let reply_timeout = call_timeout(params);
         let tracked = Arc::clone(&claim.0);
         let has_failed_put = self.calls.retries.has_failed_put();

@@ -158,7 +158,8 @@ impl Session {
         // How many of this client's tasks wait for one lock in the store. The others queue locally.
         let local_waiters = if calls.is_in_process() { queue::MAX_QUEUED } else { LOCAL_WAITERS };
         Self {
-            attempts: (!calls.is_in_process()).then(|| Attempts::start(environment)),
+            attempts: (!calls.is_in_process())
+                .then(|| Attempts::start(calls.profile.concurrency, environment)),
             renewals,
             calls,
             claims,

@@ -20,11 +20,18 @@ const CEILING: usize = 1024;
 /// Even a call with a shorter wait may queue for as long as a request may take.
 const MIN_WAIT: Duration = Duration::from_secs(3);
 
+/// The initial window of etcd and PostgreSQL. Both commit concurrent requests together.
+#[cfg(any(feature = "etcd", feature = "postgres"))]
+pub(crate) const ONE_COMMIT: usize = 32;
+
 pub(crate) struct Attempts(Throttle);
 
 impl Attempts {
-    pub(crate) fn start(environment: &Environment) -> Self {
-        let limits = Limits { ceiling: CEILING, min_delay: MIN_DELAY, max_delay: MAX_DELAY };
+    /// `initial` is the number of attempts that the backend runs at once. With fewer, a slow lock or a
+    /// silent server would keep other calls waiting although there is no overload.
+    pub(crate) fn start(initial: usize, environment: &Environment) -> Self {
+        let limits =
+            Limits { initial, ceiling: CEILING, min_delay: MIN_DELAY, max_delay: MAX_DELAY };
         Self(Throttle::start(1, limits, Box::new(|| false), environment))
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{
+    Limits,
     queue::{Id, Queue},
     window::{Cost, Window},
 };
@@ -15,6 +16,10 @@ use crate::types::{LockParams, options::Precedence};
 
 /// The interval between the attempts of all waiters in an outage. It is a lone waiter's first backoff.
 const OUTAGE_INTERVAL: Duration = Duration::from_millis(20);
+
+/// With these, the smallest window passes 1,000 futures in four ticks, and 10,000 in six.
+const OFFER_GROWTH: u32 = 4;
+const MAX_ROUNDS_OF_OFFERS: u32 = 1024;
 
 /// While callers give up, the tolerated delay is this share of their wait. They queue for a quarter of it, and a
 /// call takes two to four round trips.
@@ -85,6 +90,8 @@ pub(super) struct Gate<W> {
     turn: usize,
     /// The offers since the last tick whose callers have not been polled.
     offered: Cost,
+    /// The ticks in a row that have found offers, without one being accepted.
+    ignored_ticks: u32,
     next_in_outage: Instant,
     max_delay: Duration,
 }
@@ -106,14 +113,15 @@ impl<T> Queues<T> {
 }
 
 impl<W> Gate<W> {
-    pub(super) fn new(ceiling: usize, max_delay: Duration, now: Instant) -> Self {
+    pub(super) fn new(limits: Limits, now: Instant) -> Self {
         Self {
-            window: Window::new(ceiling, now),
+            window: Window::new(limits.initial, limits.ceiling, now),
             queues: Queues(Default::default()),
             turn: 0,
             offered: Cost::default(),
             next_in_outage: now,
-            max_delay,
+            max_delay: limits.max_delay,
+            ignored_ticks: 0,
         }
     }
 
@@ -161,11 +169,20 @@ impl<W> Gate<W> {
     /// Starts a caller that has been offered its turn, unless others have filled the window since.
     pub(super) fn accept(&mut self, cost: Cost, now: Instant) -> bool {
         self.offered = self.offered.minus(cost);
+        self.ignored_ticks = 0;
         let may_start = self.window.has_room(cost, Cost::default(), now);
         if may_start {
             self.window.start(cost, now);
         }
         may_start
+    }
+
+    /// Returns how often this tick lets the offers lapse and makes new ones. That grows while they
+    /// are ignored, so that a caller soon passes any number of futures that are not polled.
+    pub(super) fn rounds_of_offers(&mut self) -> u32 {
+        let is_ignored = self.offered != Cost::default();
+        self.ignored_ticks = if is_ignored { self.ignored_ticks.saturating_add(1) } else { 0 };
+        OFFER_GROWTH.saturating_pow(self.ignored_ticks).min(MAX_ROUNDS_OF_OFFERS)
     }
 
     pub(super) fn lapse_offers(&mut self) {

@@ -34,7 +34,10 @@ use crate::{
 /// How often queued callers are checked for the end of a pause or an outage.
 const TICK: Duration = Duration::from_millis(10);
 
+#[derive(Clone, Copy)]
 pub(crate) struct Limits {
+    /// The attempts that may start before any reply has been measured, if that is more than four.
+    pub(crate) initial: usize,
     /// The most reads in flight, or twice the most attempts.
     pub(crate) ceiling: usize,
     /// The bounds of the delay beyond which a reply is late. Callers that give up lower both.
@@ -99,7 +102,7 @@ impl Throttle {
         is_outage: Box<dyn Fn() -> bool + Send + Sync>,
         environment: &Environment,
     ) -> Self {
-        let gate = Gate::new(limits.ceiling, limits.max_delay, Instant::now());
+        let gate = Gate::new(limits, Instant::now());
         let shared = Arc::new(Shared {
             state: Mutex::new(State { gate, arrivals: 0, is_closed: false }),
             paths: (0..nodes).map(|_| Mutex::new(Path::new(limits.min_delay))).collect(),
@@ -194,8 +197,10 @@ impl Throttle {
                 if state.is_closed {
                     return;
                 }
-                state.gate.lapse_offers();
-                self.0.offer_turns(&mut state, Instant::now());
+                for _ in 0..state.gate.rounds_of_offers() {
+                    state.gate.lapse_offers();
+                    self.0.offer_turns(&mut state, Instant::now());
+                }
                 state.gate.has_queued()
             };
             if !has_queued {

@@ -1,4 +1,4 @@
-//! Decides whether a node's reply was delayed by a queue. As in CoDel, the fastest reply shows the
+//! Decides whether a node's reply was delayed by a queue. As in `CoDel`, the fastest reply shows the
 //! round trip, and a delay beyond a target shows a queue.
 //!
 //! Two other causes of delay must not slow the client down:

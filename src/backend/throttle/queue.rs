@@ -91,7 +91,8 @@ impl<T> Queue<T> {
         self.set_aside_late(late_after.min(LATE_AFTER), now);
 
         let late_turn = if patience.is_some() { LATE_TURN_IF_WASTED } else { LATE_TURN };
-        let oldest_late = self.late.first_key_value().filter(|_| self.turns >= late_turn - 1);
+        let oldest_late =
+            self.late.first_key_value().filter(|_| self.turns.saturating_add(1) >= late_turn);
         // Of the late callers, the youngest is the least likely to give up.
         let (_, id) =
             oldest_late.or(self.timely.first_key_value()).or(self.late.last_key_value())?;

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 use tokio::time::Instant;
 
 use super::{
+    Limits,
     gate::{Caller, Gate, Kind},
     path::{MIN_DELAY, Path, Sample},
     queue::Queue,
@@ -15,6 +16,8 @@ use crate::types::Key;
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 const MAX_DELAY: Duration = Duration::from_millis(200);
+const LIMITS: Limits =
+    Limits { initial: 0, ceiling: 1024, min_delay: MIN_DELAY, max_delay: MAX_DELAY };
 
 /// A window whose requests are all answered together.
 struct Rounds {
@@ -25,7 +28,7 @@ struct Rounds {
 impl Rounds {
     fn new() -> Self {
         let now = Instant::now();
-        Self { window: Window::new(1024, now), now }
+        Self { window: Window::new(0, 1024, now), now }
     }
 
     /// Starts up to `wanted` attempts, and answers them with this `load`. Returns how many fitted.
@@ -238,7 +241,7 @@ proptest! {
 
 /// Queues 20 callers of each kind, which are their own wakers.
 fn gate_with(kinds: &[Kind], now: Instant) -> Gate<Kind> {
-    let mut gate = Gate::new(1024, MAX_DELAY, now);
+    let mut gate = Gate::new(LIMITS, now);
     for (arrival, kind) in (0..).zip(kinds.iter().flat_map(|kind| [*kind; 20])) {
         let id = (Key::new(&arrival.to_string()), arrival);
         gate.enqueue(&Caller { kind, cost: Cost::attempt("lock"), id, since: now }, kind);

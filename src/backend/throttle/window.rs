@@ -20,8 +20,16 @@ const ATTEMPT: u32 = 4;
 const BYTES_PER_WEIGHT: usize = 32;
 /// The latency of a loaded node. A window of 1/n attempts uses one in n such rounds.
 const ROUND: Duration = Duration::from_millis(80);
-/// Gives a pause of 2.5 s. A waiter can then still refresh its queue entry, which lasts for 5 s.
+/// A waiter that polls every 2 s can then still refresh its queue entry, which lasts for 5 s.
+const MAX_PAUSE: Duration = Duration::from_millis(2_500);
+/// Gives the longest pause.
 const MIN_SIZE: f64 = 0.125;
+/// A queue drains within its delay, and within twice that although other clients still send.
+const PAUSE_PER_LATENCY: f64 = 2.0;
+/// A longer pause needs a lasting overload, because it delays the recovery from a brief disturbance.
+const PAUSE_PER_OVERLOAD: f64 = 0.25;
+/// A reply below this load has met almost no queue, and shortens the pause in proportion.
+const IDLE_LOAD: f64 = 0.25;
 /// The bounds of the initial window: 4 attempts, as in TCP, and 256, which is about 32 KiB.
 const MIN_INITIAL: f64 = 16.0;
 const MAX_INITIAL: f64 = 1024.0;
@@ -82,24 +90,31 @@ fn weight_of(bytes: usize) -> u32 {
 pub(super) struct Window {
     size: f64,
     initial: f64,
+    min_initial: f64,
     ceiling: usize,
     in_flight: Cost,
     /// When more than half of the window was last in use.
     used_at: Instant,
     /// `None` if no reply has been late since the window was last unused.
     shrunk_at: Option<Instant>,
+    /// Since when the window has been smaller than one attempt.
+    pausing_since: Option<Instant>,
     paused_until: Instant,
 }
 
 impl Window {
-    pub(super) fn new(ceiling: usize, now: Instant) -> Self {
+    pub(super) fn new(initial_attempts: usize, ceiling: usize, now: Instant) -> Self {
+        let weight = u32::try_from(initial_attempts).unwrap_or(u32::MAX).saturating_mul(ATTEMPT);
+        let min_initial = f64::from(weight).clamp(MIN_INITIAL, MAX_INITIAL);
         Self {
-            size: MIN_INITIAL,
-            initial: MIN_INITIAL,
+            size: min_initial,
+            initial: min_initial,
+            min_initial,
             ceiling,
             in_flight: Cost::default(),
             used_at: now,
             shrunk_at: None,
+            pausing_since: None,
             paused_until: now,
         }
     }
@@ -141,7 +156,7 @@ impl Window {
 
         if let Some(sample) = sample {
             let distance = sample.round_trip.saturating_sub(LOCAL).as_secs_f64();
-            self.initial = (MIN_INITIAL + distance * INITIAL_PER_SECOND).min(MAX_INITIAL);
+            self.initial = (self.min_initial + distance * INITIAL_PER_SECOND).min(MAX_INITIAL);
             if sample.has_moved {
                 self.size = self.size.max(ATTEMPT.into());
             } else if sample.is_late() {
@@ -150,14 +165,26 @@ impl Window {
                 self.grow(sample.load, cost, sent);
             }
 
-            let idle_rounds = f64::from(ATTEMPT) / self.size - 1.0;
-            if idle_rounds > 0.0 {
-                let pause = ROUND.mul_f64(idle_rounds * jitter());
-                self.paused_until = now.checked_add(pause).unwrap_or(now);
-            }
+            self.pause(sample.load, sent, now, jitter);
         }
         self.in_flight = self.in_flight.minus(cost);
         debug_assert!(self.size >= MIN_SIZE, "the window never closes");
+    }
+
+    /// Pauses if the window is smaller than one attempt.
+    fn pause(&mut self, load: f64, sent: Instant, now: Instant, jitter: impl FnOnce() -> f64) {
+        let idle_rounds = f64::from(ATTEMPT) / self.size - 1.0;
+        if idle_rounds <= 0.0 {
+            self.pausing_since = None;
+            return;
+        }
+
+        let overload = now.duration_since(*self.pausing_since.get_or_insert(now));
+        let to_drain = now.duration_since(sent).mul_f64(PAUSE_PER_LATENCY);
+        let justified = to_drain.max(overload.mul_f64(PAUSE_PER_OVERLOAD));
+        let pause = ROUND.mul_f64(idle_rounds).min(justified);
+        let pause = pause.mul_f64((load / IDLE_LOAD).min(1.0) * jitter()).min(MAX_PAUSE);
+        self.paused_until = now.checked_add(pause).unwrap_or(now);
     }
 
     fn shrink(&mut self, load: f64, sent: Instant, now: Instant) {

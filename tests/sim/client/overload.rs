@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use futures::future::{join, join_all};
+use futures::{
+    StreamExt,
+    future::{join, join_all},
+    stream::FuturesUnordered,
+};
 use quorumlock::{
     FencedGuard, Locker, RunError, Schedule,
     sim::{LinkFaults, SimCluster},
@@ -10,7 +14,7 @@ use quorumlock::{
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    fixture::{connect, new_cluster, process, set_round_trip, succeed, timed},
+    fixture::{connect, new_cluster, process, seeded_cluster, set_round_trip, succeed, timed},
     logs::Logs,
     support::{
         load::{Call, Load},
@@ -120,7 +124,7 @@ async fn overload_is_named_and_starves_no_recipe() {
     let (_cluster, clients) = slow_cluster(1, 1).await;
     let locker = clients[0].clone();
     let leader = locker.acquire("outer").await.unwrap();
-    let impatient = locker.with_options(quorumlock::LockOptions::new().wait_timeout(SECS(1)));
+    let impatient = waiting(&locker, SECS(1));
     let mut load = Load::new(vec![impatient], Call::Run, HOUR).await;
     let logs = Logs::default();
     let _logging = logs.capture_warnings();
@@ -239,4 +243,48 @@ async fn distance_and_jitter_are_not_mistaken_for_an_overload() {
     assert!(throughput_after_a_change(3, LinkFaults::latency(75, 75)).await >= 160);
     assert!(throughput_after_a_change(1, LinkFaults::latency(250, 250)).await >= 45);
     assert!(throughput_after_a_change(1, LinkFaults::latency(5, 70)).await >= 150);
+}
+
+fn waiting(locker: &Locker, wait: Duration) -> Locker {
+    locker.with_options(quorumlock::LockOptions::new().wait_timeout(wait))
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_waits_outlast_the_opening_of_the_window() {
+    for (round_trip, calls, wait) in [(100, 10, 100), (20, 100, 10), (2, 200, 5)] {
+        let cluster = new_cluster(3);
+        let (process, locker) = process(&cluster).await;
+        set_round_trip(&cluster, &process, round_trip);
+        let locker = waiting(&locker, MS(wait));
+        let results = join_all((0..calls).map(async |n| locker.acquire(&format!("r{n}")).await));
+        assert!(results.await.iter().all(Result::is_ok), "{round_trip} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_succeed_soon_after_a_brief_disturbance() {
+    for seed in 0..10 {
+        let cluster = seeded_cluster(3, seed);
+        let (process, locker) = process(&cluster).await;
+        let mut load = Load::new(vec![waiting(&locker, SECS(1))], Call::Run, HOUR).await;
+        (0..3).for_each(|node| process.set_link(node, LinkFaults::latency(100, 200)));
+        load.offer(10, 2).await;
+
+        set_round_trip(&cluster, &process, 2);
+        sleep(MS(400)).await;
+        let succeeded = load.offer(10, 5).await.latencies.len();
+        assert!(succeeded >= 49, "seed {seed}: {succeeded}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_soon_passes_many_futures_that_are_not_polled() {
+    let cluster = new_cluster(3);
+    let locker = connect(&cluster).await;
+    let calls = (0..1_000).map(async |number| locker.acquire(&format!("r{number}")).await);
+    let mut calls: FuturesUnordered<_> = calls.collect();
+    drop(calls.next().await);
+
+    let (guard, took) = timed(locker.acquire("other")).await;
+    assert!(guard.is_ok() && took < MS(100), "{took:?}");
 }

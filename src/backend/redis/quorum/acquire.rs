@@ -136,10 +136,11 @@ async fn repeat(acquisition: &Acquisition<'_>) -> Result<Granted, AcquireError> 
         let slot = if is_polling {
             quorum.throttle.admit(Kind::Poll, key, cost, Duration::ZERO, end).await
         } else {
-            quorum
-                .throttle
-                .admit(Kind::of(params), key, cost, params.wait.saturating_sub(left), end)
-                .await
+            // Even a shorter wait outlasts the few round trips in which the window opens for a burst.
+            let gets_longer = attempts == 1 && left < params.node_timeout && quorum.is_voting();
+            let limit = if gets_longer { due_after(params.node_timeout) } else { end };
+            let waited = params.wait.saturating_sub(left);
+            quorum.throttle.admit(Kind::of(params), key, cost, waited, limit).await
         };
         if slot.is_none() && is_polling {
             // The lock was held at the last attempt, so report contention rather than an overload.

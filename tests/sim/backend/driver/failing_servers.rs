@@ -19,11 +19,6 @@ const LOADING: &str = "LOADING Redis is loading the dataset in memory";
 const NOPERM: &str = "NOPERM this user has no permissions to run this command";
 const BUSY: &str = "BUSY Redis is busy running a script";
 
-fn cluster(nodes: usize, seed: u64) -> SimCluster {
-    let cluster = seeded_cluster(nodes, seed);
-    cluster
-}
-
 fn with_ttl(ttl: Duration) -> LockerBuilder {
     new_fleet().ttl(ttl).wait(SECS(600))
 }
@@ -46,7 +41,7 @@ async fn failing_server_receives_few_calls_and_its_recovery_is_noticed() {
     for (nodes, error) in
         [1, 3].into_iter().flat_map(|n| [OOM, LOADING, NOPERM, BUSY].map(|e| (n, e)))
     {
-        let cluster = cluster(nodes, 0);
+        let cluster = seeded_cluster(nodes, 0);
         let locker = connect_with(&cluster, with_ttl(SECS(10))).await;
         let held = join_all((0..20).map(async |n| locker.acquire(&format!("held{n}")).await)).await;
         set_error(&cluster, Some(error));
@@ -68,7 +63,7 @@ async fn failing_server_receives_few_calls_and_its_recovery_is_noticed() {
 
 #[tokio::test(start_paused = true)]
 async fn read_only_server_does_not_receive_every_pending_release_on_each_connection() {
-    let cluster = cluster(1, 0);
+    let cluster = seeded_cluster(1, 0);
     let locker = connect_with(&cluster, with_ttl(SECS(60))).await;
     let held = join_all((0..100).map(async |n| locker.acquire(&format!("held{n}")).await)).await;
     set_error(&cluster, Some("READONLY You can't write against a read only replica."));
@@ -83,7 +78,7 @@ async fn read_only_server_does_not_receive_every_pending_release_on_each_connect
 
 #[tokio::test(start_paused = true)]
 async fn server_that_is_down_receives_few_connection_attempts() {
-    let cluster = cluster(1, 0);
+    let cluster = seeded_cluster(1, 0);
     let locker = connect_with(&cluster, with_ttl(SECS(10))).await;
     let guard = locker.acquire("held").await.unwrap();
     cluster.crash(0);
@@ -96,7 +91,7 @@ async fn server_that_is_down_receives_few_connection_attempts() {
 
 #[tokio::test(start_paused = true)]
 async fn rejected_first_attempts_cause_no_inspections() {
-    let cluster = cluster(1, 0);
+    let cluster = seeded_cluster(1, 0);
     let locker = connect_with(&cluster, with_ttl(SECS(10))).await;
     set_error(&cluster, Some(OOM));
     locker.try_acquire("r").await.unwrap_err();
@@ -111,7 +106,7 @@ async fn rejected_first_attempts_cause_no_inspections() {
 
 #[tokio::test(start_paused = true)]
 async fn waiter_on_a_full_server_ends_on_time_with_the_cause() {
-    let cluster = cluster(1, 0);
+    let cluster = seeded_cluster(1, 0);
     let locker = connect_with(&cluster, with_ttl(SECS(10))).await;
     set_error(&cluster, Some(OOM));
     let error = timeout(SECS(601), locker.acquire("r")).await.unwrap().unwrap_err();
@@ -121,7 +116,7 @@ async fn waiter_on_a_full_server_ends_on_time_with_the_cause() {
 #[tokio::test(start_paused = true)]
 async fn loading_server_is_named_in_errors_and_states() {
     for (nodes, has_pending_release) in [(1, false), (1, true), (3, false)] {
-        let cluster = cluster(nodes, 0);
+        let cluster = seeded_cluster(nodes, 0);
         let client = cluster.client();
         let locker = connect_in(&client, with_ttl(SECS(60)).wait(SECS(8))).await;
         let guard = locker.acquire("held").await.unwrap();
@@ -145,7 +140,7 @@ async fn loading_server_is_named_in_errors_and_states() {
 
 #[tokio::test(start_paused = true)]
 async fn connect_and_jobs_wait_for_a_loading_server() {
-    let cluster = cluster(1, 0);
+    let cluster = seeded_cluster(1, 0);
     let load_for = async |duration| {
         set_error(&cluster, Some(LOADING));
         sleep(duration).await;
@@ -167,7 +162,7 @@ async fn connect_and_jobs_wait_for_a_loading_server() {
 #[tokio::test(start_paused = true)]
 async fn lock_survives_a_recovery_just_before_its_validity_ends() {
     for (seed, error) in (0..5).flat_map(|seed| [(seed, LOADING), (seed, BUSY)]) {
-        let cluster = cluster(1, seed);
+        let cluster = seeded_cluster(1, seed);
         let client = cluster.client();
         let locker = connect_in(&client, with_ttl(SECS(30))).await;
         let guard = locker.acquire("r").await.unwrap();
@@ -183,7 +178,7 @@ async fn lock_survives_a_recovery_just_before_its_validity_ends() {
 #[tokio::test(start_paused = true)]
 async fn shutdown_retries_releases_without_a_pause() {
     for seed in 0..10 {
-        let cluster = cluster(1, seed);
+        let cluster = seeded_cluster(1, seed);
         let locker = connect_with(&cluster, with_ttl(SECS(60))).await;
         let guard = locker.acquire("r").await.unwrap();
         set_error(&cluster, Some(BUSY));
@@ -197,7 +192,7 @@ async fn shutdown_retries_releases_without_a_pause() {
 #[tokio::test(start_paused = true)]
 async fn standby_leads_beside_a_candidate_whose_replies_are_slow() {
     for (nodes, one_way) in [1, 3].into_iter().flat_map(|n| [600, 900, 1_750].map(|ms| (n, ms))) {
-        let cluster = cluster(nodes, 0);
+        let cluster = seeded_cluster(nodes, 0);
         let client = cluster.client();
         let slow = connect_in(&client, with_ttl(SECS(10))).await;
         let standby = connect_with(&cluster, with_ttl(SECS(10))).await;

@@ -5,7 +5,7 @@ use futures::{
     future::{join_all, try_join_all},
     stream,
 };
-use quorumlock::{LockGuard, Locker, RunError, sim::SimCluster};
+use quorumlock::{LockGuard, Locker, RunError};
 use tokio::time::sleep;
 
 use crate::{
@@ -18,11 +18,6 @@ use crate::{
 
 /// One kbit/s in bytes per second.
 const KBIT: u32 = 125;
-
-fn batching(nodes: usize) -> SimCluster {
-    let cluster = new_cluster(nodes);
-    cluster
-}
 
 /// Takes `count` locks whose names have `length` bytes.
 async fn take(locker: &Locker, count: usize, length: usize) -> Vec<LockGuard> {
@@ -37,7 +32,7 @@ fn pending(locker: &Locker) -> usize {
 #[tokio::test(start_paused = true)]
 async fn backlog_of_releases_refuses_no_call() {
     for nodes in [1, 3] {
-        let cluster = batching(nodes);
+        let cluster = new_cluster(nodes);
         let locker = connect_with(&cluster, new_fleet().ttl(MINUTE)).await;
         let other = connect_with(&cluster, new_fleet().ttl(MINUTE)).await;
         Box::pin(assert_backlog_refuses_no_call(&locker, &other)).await;
@@ -46,7 +41,7 @@ async fn backlog_of_releases_refuses_no_call() {
 
 #[tokio::test(start_paused = true)]
 async fn search_finds_a_permit_behind_a_backlog_of_releases() {
-    let cluster = batching(1);
+    let cluster = new_cluster(1);
     let (process, locker) = process(&cluster).await;
     let other = connect_with(&cluster, new_fleet()).await;
     // Taken first, so that the client has to read the slots to find it again.
@@ -61,7 +56,7 @@ async fn search_finds_a_permit_behind_a_backlog_of_releases() {
 
 #[tokio::test(start_paused = true)]
 async fn dropped_guard_is_not_reported_as_the_holder() {
-    let cluster = batching(1);
+    let cluster = new_cluster(1);
     let (_, locker) = process(&cluster).await;
     drop(take(&locker, 1_100, 4).await);
     assert_eq!(locker.holder("1099").await.unwrap(), None);
@@ -79,7 +74,7 @@ async fn burst_of_releases_on_a_slow_link_costs_no_other_lock() {
         (3, 1_000, 900, 200),
     ];
     for case @ (nodes, kbits, count, length) in cases {
-        let cluster = batching(nodes);
+        let cluster = new_cluster(nodes);
         let (process, locker) = process(&cluster).await;
         let kept = take(&locker, 10, 1).await;
         let dropped = take(&locker, count, length).await;
@@ -97,7 +92,7 @@ async fn burst_of_releases_on_a_slow_link_costs_no_other_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn distant_node_receives_releases_at_full_speed() {
-    let cluster = batching(1);
+    let cluster = new_cluster(1);
     let (process, locker) = process(&cluster).await;
     set_round_trip(&cluster, &process, 100);
 
@@ -121,7 +116,7 @@ async fn distant_node_receives_releases_at_full_speed() {
 #[tokio::test(start_paused = true)]
 async fn releases_keep_pace_with_acquisitions_on_a_very_distant_node() {
     const TASKS: usize = 400;
-    let cluster = batching(1);
+    let cluster = new_cluster(1);
     let (process, locker) = process(&cluster).await;
     // Replies this slow never enlarge the release window.
     set_round_trip(&cluster, &process, 900);
@@ -145,7 +140,7 @@ async fn lock_is_granted_at_256_kbit_per_second() {
 
 #[tokio::test(start_paused = true)]
 async fn awaited_releases_with_long_names_need_one_round_trip() {
-    let cluster = batching(3);
+    let cluster = new_cluster(3);
     let (process, locker) = process(&cluster).await;
     let guards = take(&locker, 300, 200).await;
     set_round_trip(&cluster, &process, 120);
@@ -154,7 +149,7 @@ async fn awaited_releases_with_long_names_need_one_round_trip() {
 
 #[tokio::test(start_paused = true)]
 async fn release_window_grows_on_a_very_distant_node() {
-    let cluster = batching(1);
+    let cluster = new_cluster(1);
     let (process, locker) = process(&cluster).await;
     let guards = take(&locker, 1_000, 36).await;
     set_round_trip(&cluster, &process, 500);

@@ -85,7 +85,7 @@ impl FinalVotes<'_> {
             }
         }
 
-        Round::start(outcomes, |reply_to| {
+        Round::start(outcomes, move |reply_to| {
             if let Some(swap) = swaps.get_mut(reply_to.index()).and_then(Option::take) {
                 self.quorum.submit(swap, timeout, reply_to, slot.as_ref());
             }

@@ -120,12 +120,15 @@ async fn callers_with_a_timeout_get_most_of_the_capacity() {
 
 #[tokio::test(start_paused = true)]
 async fn calls_on_a_stalled_store_end_after_one_timeout() {
-    let (store, locker) = Limited::connect(Shape { declared: 64, ..SHAPE }).await;
-    store.disk().stalled_until = Instant::now() + HOUR;
-    let locker = locker.with_options(LockOptions::new().wait_timeout(SECS(1)));
-    let calls = (0..10).map(async |number| {
-        sleep(MS(10 * number)).await;
-        locker.acquire(&number.to_string()).await.unwrap_err()
-    });
-    timeout(SECS(4), join_all(calls)).await.unwrap();
+    // Calls beyond the store's concurrency also wait once for a slot.
+    for (declared, limit) in [(64, SECS(4)), (2, SECS(7))] {
+        let (store, locker) = Limited::connect(Shape { declared, ..SHAPE }).await;
+        store.disk().stalled_until = Instant::now() + HOUR;
+        let locker = locker.with_options(LockOptions::new().wait_timeout(SECS(1)));
+        let calls = (0..20).map(async |number| {
+            sleep(MS(10 * number)).await;
+            locker.acquire(&number.to_string()).await.unwrap_err()
+        });
+        timeout(limit, join_all(calls)).await.unwrap();
+    }
 }

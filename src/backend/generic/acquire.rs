@@ -289,7 +289,7 @@ impl Session {
         }
 
         let mut unstarted = Unstarted(None);
-        let deadline = self.calls.clock.now().plus(time_left);
+        let started = self.calls.clock.now();
         if let Some(attempts) = self.attempts.as_ref().filter(|_| !pacing.was_refused()) {
             let waited = params.wait.saturating_sub(time_left);
             let admitted = attempts.admit(claim.0.name(), params, waited).await;
@@ -298,15 +298,18 @@ impl Session {
             unstarted.0 = admitted.map_err(|_| self.calls.congested(CALL_TIMEOUT))?;
         }
 
-        let time_left = deadline.since(self.calls.clock.now());
+        // The wait for the throttle counts towards that for a slot.
+        let throttled = self.calls.clock.now().since(started);
         let reply_timeout = call_timeout(params);
+        let max_wait_for_slot = time_left.max(reply_timeout).saturating_sub(throttled);
+
         let tracked = Arc::clone(&claim.0);
         let has_failed_put = self.calls.retries.has_failed_put();
         let request = Request {
             store: self.calls.timed(reply_timeout),
             identity: Arc::clone(identity),
             ttl: params.ttl,
-            waits: params.may_queue && !time_left.is_zero(),
+            waits: params.may_queue && time_left > throttled,
             // Set if this waiter's writes to the queue or the lock keep conflicting.
             is_starved: pacing.is_starved(self.calls.clock.now()),
             has_given_up,
@@ -327,7 +330,6 @@ impl Session {
             share.iter_mut().for_each(Share::answered);
             Ok(attempt)
         };
-        let max_wait_for_slot = time_left.max(reply_timeout);
         let result = self.calls.run(Class::Acquire, max_wait_for_slot, attempt).await;
 
         // If the attempt got no slot because of the renewals, report that cause.

@@ -1,13 +1,14 @@
 //! Decides whether a node's reply was delayed by a queue. As in `CoDel`, the fastest reply shows the
 //! round trip, and a delay beyond a target shows a queue.
 //!
-//! Two other causes of delay must not slow the client down:
+//! Three other causes of delay must not slow the client down:
 //!
 //! - **Jitter.** The target grows with each delay that did no harm, and halves with each that did.
 //! - **Distance**, as after a failover. The latency then stays the same although the client slows
 //!   down, whereas a queue drains.
+//! - **One slow lock**, on a server that runs requests concurrently. Later requests then overtake it.
 //!
-//! Both count in *rounds*. A round begins with the first reply to a request of the previous one.
+//! The first two count in *rounds*. A round begins with the first reply to a request of the previous one.
 
 use std::time::Duration;
 
@@ -50,6 +51,8 @@ pub(super) struct Path {
     longer: Option<Duration>,
     /// What the target has gained from jitter.
     slack: Duration,
+    /// When the newest request with a prompt reply was sent.
+    prompt_sent: Option<Instant>,
     round_began: Option<Instant>,
     /// The latency of the latest round.
     latest: Duration,
@@ -70,6 +73,12 @@ impl Path {
         self.longer.take_if(|longer| latency < longer.mul_f64(DISPROOF));
 
         let sample = self.sample(latency, fastest, max_delay);
+        if !sample.is_late() {
+            self.prompt_sent = self.prompt_sent.max(Some(sent));
+        } else if self.prompt_sent > Some(sent) {
+            return Sample { load: 1.0, ..sample };
+        }
+
         let begins_round = self.round_began <= Some(sent);
         if !begins_round {
             return sample;

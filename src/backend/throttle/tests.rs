@@ -157,6 +157,14 @@ fn harmless_jitter_raises_the_target_and_a_harmful_delay_lowers_it() {
     assert!(samples(&latencies).last().unwrap().is_late());
 }
 
+#[test]
+fn reply_that_a_prompt_one_has_overtaken_is_not_late() {
+    let (mut path, start) = (Path::new(MIN_DELAY), Instant::now());
+    let mut is_late =
+        |sent, answered| path.answered(start + MS(sent), start + MS(answered), MAX_DELAY).is_late();
+    assert_eq!([is_late(10, 12), is_late(0, 2_000), is_late(20, 2_020)], [false, false, true]);
+}
+
 /// A queue whose callers are numbered by their arrival.
 struct Callers {
     queue: Queue<()>,

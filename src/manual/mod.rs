@@ -6,11 +6,7 @@
 /// How to use quorumlock, task by task.
 ///
 #[doc = include_str!("links.md")]
-// The page's doctests need this feature.
-#[cfg_attr(
-    any(not(doctest), feature = "postgres"),
-    doc = include_str!("../../docs/guide.md")
-)]
+#[doc = include_str!("../../docs/guide.md")]
 #[cfg(doc)]
 pub mod guide {}
 

@@ -21,6 +21,8 @@ mod backend;
 mod sqlx_checks;
 #[cfg(feature = "sqlx")]
 mod beginning;
+#[cfg(feature = "sqlx")]
+mod transfer;
 #[cfg(all(feature = "metrics", feature = "sqlx"))]
 mod web_service;
 

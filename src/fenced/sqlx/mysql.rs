@@ -46,6 +46,9 @@ const READ: &str = "SELECT fence FROM quorumlock_fence WHERE resource = ? FOR UP
 /// tokio runtime. A check that a paused holder blocks keeps its connection until that holder's idle
 /// limit, or for `innodb_lock_wait_timeout`, which is 50 s by default.
 ///
+/// **sqlx can hang the connection if it is cancelled while it prepares a statement**, here or in any
+/// later query. Give the pool an `after_release` hook that fails unless `ping` succeeds within 2 s.
+///
 /// # Examples
 ///
 /// ```no_run
@@ -110,9 +113,7 @@ pub async fn begin(
 /// # Cancel safety
 ///
 /// If cancelled, the transaction is rolled back when its connection is used again or returns to its pool.
-/// As with any query in a transaction, sqlx can hang the connection if it is cancelled while it prepares a
-/// statement, which is during a connection's first check. An `after_release` hook that pings the connection under a
-/// timeout removes it from the pool.
+/// The pool needs the hook that [`begin`] describes.
 pub async fn check<'c>(
     mut transaction: Transaction<'c, MySql>,
     resource: &str,

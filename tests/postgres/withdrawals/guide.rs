@@ -17,8 +17,10 @@ enum PayError {
 
 async fn pay(locker: &Locker, db: &mut Client) -> Result<bool, PayError> {
     // If the database's reply is lost, the work is cancelled instead of keeping the lock forever.
-    let locker = locker.with_options(LockOptions::new().max_hold(Duration::from_secs(15)));
-    locker.run("account:7", async |guard| withdraw(guard, db, 10).await).await
+    let options = LockOptions::new()
+        .wait_timeout(Duration::from_secs(5))
+        .max_hold(Duration::from_secs(15));
+    locker.with_options(options).run("account:7", async |guard| withdraw(guard, db, 10).await).await
 }
 
 async fn withdraw(guard: &FencedGuard, db: &mut Client, amount: i64) -> Result<bool, PayError> {

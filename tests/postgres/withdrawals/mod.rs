@@ -109,7 +109,7 @@ async fn withdraw_by_column(
 
 #[test]
 fn guide_contains_the_tested_withdrawal() {
-    assert!(include_str!("../../../docs/guide.md").contains(include_str!("guide.rs")));
+    assert!(include_str!("../../../docs/fencing.md").contains(include_str!("guide.rs")));
 }
 
 #[tokio::test]

@@ -26,6 +26,7 @@ const SHORT_TTL: Duration = Duration::from_millis(300);
 enum Step {
     Works,
     Hangs,
+    Fails,
     /// Blocks its thread until the lock has expired.
     Blocks,
 }
@@ -39,24 +40,37 @@ thread_local! {
     static ENDED: RefCell<Vec<&'static str>> = RefCell::default();
 }
 
-async fn relay_next_batch(_token: FencingToken) {
+async fn relay_next_batch(_token: FencingToken) -> anyhow::Result<()> {
     let (name, step) = REPLICA.get();
     match step {
         Step::Blocks if ENDED.with_borrow(Vec::is_empty) => thread::sleep(SHORT_TTL),
         Step::Blocks => sleep(MS(1)).await,
         Step::Works => sleep(3 * SECOND).await,
         Step::Hangs => pending().await,
+        Step::Fails => {}
     }
     ENDED.with_borrow_mut(|ended| ended.push(name));
+    anyhow::ensure!(!matches!(step, Step::Fails), "the step has failed");
+    Ok(())
 }
 
-include!("guide.rs");
+mod guide {
+    #![allow(clippy::print_stderr, reason = "the Guide needs no logger")]
+
+    use super::*;
+
+    include!("guide.rs");
+
+    pub(super) async fn relay(locker: &Locker, stop: &CancellationToken) -> Result<(), LeadError> {
+        run_relay(locker, stop).await
+    }
+}
 
 /// The Guide's leader without its timeout and its outer loop.
 async fn naive_relay(locker: &Locker) -> Result<(), LeadError> {
     let term = async |guard: &FencedGuard| {
         while !guard.is_lost() {
-            relay_next_batch(guard.token()).await;
+            relay_next_batch(guard.token()).await.unwrap();
         }
     };
     locker.lead_with("outbox-relay", term).await
@@ -69,7 +83,7 @@ fn start(
     stop: &CancellationToken,
 ) -> JoinHandle<Result<(), LeadError>> {
     let stop = stop.clone();
-    tokio::spawn(REPLICA.scope((name, batch), async move { run_relay(&locker, &stop).await }))
+    tokio::spawn(REPLICA.scope((name, batch), async move { guide::relay(&locker, &stop).await }))
 }
 
 fn has_worked(name: &str) -> bool {
@@ -148,4 +162,12 @@ async fn crashed_leader_is_replaced_when_its_ttl_ends() {
     assert!(!has_worked("follower"));
     sleep(7 * SECOND).await;
     assert!(has_worked("follower"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_leader_pauses_between_its_terms() {
+    let stop = CancellationToken::new();
+    let _leader = start("leader", Step::Fails, connect(&SimCluster::new(1)).await, &stop);
+    sleep(5 * SECOND).await;
+    assert_eq!(ENDED.with_borrow(Vec::len), 5);
 }

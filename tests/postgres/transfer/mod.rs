@@ -1,0 +1,39 @@
+//! The manual's transfer between two accounts.
+
+use anyhow::Context;
+use futures::future::join_all;
+use quorumlock::{
+    Locker,
+    fenced::{
+        sql::MIGRATION,
+        sqlx::{begin, check},
+    },
+};
+use sqlx::PgPool;
+
+use crate::support::{manual::assert_documented, postgres::Postgres};
+
+include!("page.rs");
+
+#[test]
+fn page_contains_the_tested_transfer() {
+    assert_documented(include_str!("../../../docs/fencing.md"), include_str!("page.rs"));
+}
+
+#[tokio::test]
+async fn opposite_transfers_keep_the_total_and_report_an_overdraft() {
+    let server = Postgres::start();
+    server.sql(MIGRATION);
+    server.sql("CREATE TABLE accounts AS SELECT id::int8, 100::int8 AS balance FROM generate_series(1, 2) id");
+    let pool = PgPool::connect_lazy(&server.url()).unwrap();
+    let locker = Locker::open("memory://").await.unwrap();
+
+    let transfers = [(1, 2, 30), (2, 1, 10), (1, 2, 5)];
+    let calls = transfers.map(|(from, to, amount)| transfer(&locker, &pool, from, to, amount));
+    assert!(join_all(calls).await.iter().all(Result::is_ok));
+    assert!(transfer(&locker, &pool, 1, 2, 76).await.is_err());
+
+    let balances = server.sql("SELECT string_agg(balance::text, ' ' ORDER BY id) FROM accounts");
+    assert_eq!(balances, "75 125");
+    assert_eq!(server.sql("SELECT count(*) FROM quorumlock_fence"), "2");
+}

@@ -35,7 +35,7 @@ impl LocalQueues {
         Self::new(MAX_WAITERS)
     }
 
-    pub(super) fn new(turns: usize) -> Self {
+    pub(crate) fn new(turns: usize) -> Self {
         Self { by_key: Mutex::default(), turns }
     }
 
@@ -55,7 +55,7 @@ impl Waiter<'_> {
     }
 
     /// Like [`turn`](Self::turn), but returns `None` after `limit`.
-    pub(super) async fn turn_within(&self, limit: Duration) -> Option<SemaphorePermit<'_>> {
+    pub(crate) async fn turn_within(&self, limit: Duration) -> Option<SemaphorePermit<'_>> {
         match self.try_turn() {
             None => timeout(limit, self.turn()).await.ok()?,
             turn => turn,

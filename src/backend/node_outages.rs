@@ -39,9 +39,12 @@ pub enum OutageChange {
 /// One node's time without a vote.
 #[derive(Debug, Default)]
 struct Outage {
-    /// `None` while the node votes.
+    /// When the outage is reported, unless the state changes.
     overdue_at: Option<Instant>,
-    has_had_quarantine: bool,
+    /// `None` while the node votes.
+    since: Option<Instant>,
+    /// The end of the outage's first quarantine. One that keeps restarting needs an operator.
+    quarantine_ends: Option<Instant>,
     reported: BTreeSet<String>,
 }
 
@@ -60,15 +63,13 @@ impl Outage {
 
         let is_restart = tolerance == Tolerance::Restart;
         let limit = if is_restart { RESTART } else { BRIEF_FAULT };
-        let overdue_at = self.overdue_at.get_or_insert(now.checked_add(limit)?);
-        // Only the first quarantine is routine. One that keeps restarting needs an operator.
-        if let NodeState::Quarantined { until: Some(until), .. } = state {
-            if is_restart && !self.has_had_quarantine {
-                self.has_had_quarantine = true;
-                *overdue_at = until.checked_add(BRIEF_FAULT)?.max(*overdue_at);
-            }
+        let mut overdue_at = self.since.get_or_insert(now).checked_add(limit)?;
+        if let (NodeState::Quarantined { until: Some(until), .. }, true) = (state, is_restart) {
+            let first_ends = self.quarantine_ends.get_or_insert(*until);
+            overdue_at = overdue_at.max(first_ends.checked_add(BRIEF_FAULT)?);
         }
-        if now < *overdue_at || self.reported.len() >= MAX_CAUSES {
+        self.overdue_at = Some(overdue_at);
+        if now < overdue_at || self.reported.len() >= MAX_CAUSES {
             return None;
         }
 
@@ -151,13 +152,14 @@ impl NodeOutages {
     }
 }
 
+/// A list of etcd members may differ from the cluster, so a minority of them proves no outage.
 fn margin(voting: usize, total: usize) -> String {
     let consequence = match voting.checked_sub(quorum(total)) {
-        None => "which is no majority".to_owned(),
-        Some(0) => "so no more may fail".to_owned(),
-        Some(spare) => format!("so {spare} more may fail"),
+        None => String::new(),
+        Some(0) => ", so no more may fail".to_owned(),
+        Some(spare) => format!(", so {spare} more may fail"),
     };
-    format!("{voting} of {total} nodes are voting, {consequence}")
+    format!("{voting} of the {total} listed nodes are voting{consequence}")
 }
 
 /// Logs the outages of `nodes` until the client stops. A lone node has no spare to lose, and its
@@ -223,5 +225,9 @@ mod tests {
             (355, second),
         ];
         assert_eq!(changes(Tolerance::Restart, start, &states), [(355, Overdue)]);
+
+        let dies_again =
+            [(0, first), (5, &NodeState::Unresponsive), (60, &NodeState::Unresponsive)];
+        assert_eq!(changes(Tolerance::Restart, start, &dies_again), [(60, Overdue)]);
     }
 }

@@ -35,6 +35,10 @@ impl Endpoint {
     pub(crate) fn parse(text: &str, mut options: ConnectOptions) -> Result<Self, ConfigError> {
         let invalid =
             |reason: &str| ConfigError::Url { url: redacted(text), reason: reason.to_owned() };
+        // A password may contain a comma.
+        if text.rsplit('@').next().is_some_and(|address| address.contains(',')) {
+            return Err(invalid("each member needs its own URL, including the scheme"));
+        }
         let default_scheme = if text.contains("://") { "" } else { "http://" };
         let url = Url::parse(&format!("{default_scheme}{text}"))
             .map_err(|error| invalid(&error.to_string()))?;
@@ -49,9 +53,6 @@ impl Endpoint {
             return Err(invalid("an etcd URL cannot have a path, query or fragment"));
         }
         let host = url.host_str().ok_or_else(|| invalid("empty host"))?;
-        if host.contains(',') {
-            return Err(invalid("each member needs its own URL, including the scheme"));
-        }
 
         let decoded = |text| percent_decode_str(text).decode_utf8_lossy();
         let user = url.username();

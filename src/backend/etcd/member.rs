@@ -220,9 +220,11 @@ fn failure(error: &Error) -> NodeFailure {
         while let Some(deeper) = cause.source() {
             cause = deeper;
         }
-        return NodeFailure::Disconnected {
-            cause: advise_ca(cause.to_string(), "the TLS option ca_file"),
-        };
+        let mut cause = advise_ca(cause.to_string(), "the TLS option ca_file");
+        if cause.contains("stream closed because of a broken pipe") {
+            cause.push_str("; if the member expects TLS, use etcds://");
+        }
+        return NodeFailure::Disconnected { cause };
     }
 
     let message = status.message().to_owned();

@@ -223,8 +223,11 @@ fn syntax_error(expression: &str) -> ScheduleError {
         return ScheduleError::new("expression", expression, reason);
     }
     if let Some(zone) = expression.split_whitespace().find_map(misplaced_zone) {
+        let words = expression.split_whitespace();
+        let fields: Vec<_> = words.filter(|word| misplaced_zone(word).is_none()).collect();
         let reason = format!(
-            "a time zone goes first, as in CRON_TZ={zone} 0 6 * * *, or in the option --tz of the CLI"
+            "a time zone goes first, as in `CRON_TZ={zone} {}`, or in the option --tz of the CLI",
+            fields.join(" ")
         );
         return ScheduleError::new("expression", expression, &reason);
     }
@@ -270,18 +273,17 @@ mod tests {
 
     #[test]
     fn misplaced_zone_gets_a_form_that_parses() {
-        for expression in [
-            "0 6 * * * America/New_York",
-            "America/New_York 0 6 * * *",
-            "0 0 6 * * * UTC",
-            "0 6 * * * TZ=Europe/Berlin",
-            "@daily Asia/Tokyo",
+        for (expression, advised) in [
+            ("0 6 * * * America/New_York", "CRON_TZ=America/New_York 0 6 * * *"),
+            ("Europe/Berlin 30 2 * * MON", "CRON_TZ=Europe/Berlin 30 2 * * MON"),
+            ("0 0 6 * * * UTC", "CRON_TZ=UTC 0 0 6 * * *"),
+            ("0 6 * * * TZ=Europe/Berlin", "CRON_TZ=Europe/Berlin 0 6 * * *"),
+            ("@daily Asia/Tokyo", "CRON_TZ=Asia/Tokyo @daily"),
         ] {
             let error = ZonedCron::parse(expression, "UTC").unwrap_err().to_string();
-            let (_, advice) = error.split_once("as in ").expect(&error);
-            let (advised, rest) = advice.split_once(',').unwrap();
+            assert!(error.contains(&format!("`{advised}`")) && error.contains("--tz"), "{error}");
             let (zone, fields) = split_zone(advised).unwrap();
-            assert!(ZonedCron::parse(fields, zone).is_ok() && rest.contains("--tz"), "{error}");
+            assert!(ZonedCron::parse(fields, zone).is_ok(), "{advised}");
         }
     }
 

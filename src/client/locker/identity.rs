@@ -5,6 +5,10 @@ use std::sync::Arc;
 use super::Locker;
 use crate::types::{OptionsError, identity};
 
+/// How many callers with their own identity search one semaphore at a time. Each needs a dispatcher of
+/// its own, because a request stores the identity before it is known which caller gets the permit.
+pub(super) const MAX_PERMIT_WAITERS: usize = 8;
+
 impl Locker {
     /// Returns a handle to the same client whose locks store `identity` instead of the
     /// [client's](crate::LockerBuilder::identity), such as the ID of a request or a user.
@@ -24,8 +28,8 @@ impl Locker {
     ///   that calls them. A detached lock has none.
     /// - With [raw keys](crate::LockerBuilder::raw_lock_keys), the identity is part of the key's value.
     /// - A scheduled job records it as the host of its run.
-    /// - Callers of a semaphore share their requests and their place in line only if their
-    ///   identities are equal. Each further identity costs the servers as much as a further client.
+    /// - On a semaphore, eight such callers of a client compete like separate clients, and the others
+    ///   wait behind them in arrival order. Keep polling these calls, because each holds its place.
     /// - On Redis, only requests whose identities have equal lengths share a batch.
     ///
     /// # Examples
@@ -49,7 +53,7 @@ impl Locker {
             Ok(()) => Ok(identity.into()),
             Err(error) => Err(Arc::new(error)),
         };
-        Self { identity, ..self.clone() }
+        Self { identity, has_own_identity: true, ..self.clone() }
     }
 
     pub(in crate::client) fn identity(&self) -> Result<&Arc<str>, OptionsError> {

@@ -27,6 +27,7 @@ use super::{guard::GuardContext, slots::queue::Queues};
 use crate::{
     backend::{
         interface::{Backend, PolledLock, States},
+        local_queue::LocalQueues,
         loss_log::LossLog,
         metrics,
     },
@@ -118,6 +119,9 @@ pub struct Locker {
     pub(super) background: Arc<Background>,
     pub(in crate::client) context: Arc<GuardContext>,
     pub(super) semaphores: Arc<Queues>,
+    /// Set in the handles of [`with_identity`](Self::with_identity), whose callers take turns on each semaphore.
+    pub(super) has_own_identity: bool,
+    pub(super) identity_turns: Arc<LocalQueues>,
     /// Limits the attempts of all writers that are draining their readers.
     pub(super) fan_out: Arc<Semaphore>,
     /// Limits the repeated searches of all semaphores.
@@ -176,6 +180,8 @@ impl Locker {
             background,
             context: Arc::new(GuardContext::new(defaults, losses)),
             semaphores: Arc::default(),
+            has_own_identity: false,
+            identity_turns: Arc::new(LocalQueues::new(identity::MAX_PERMIT_WAITERS)),
             startup: Arc::new(startup),
             max_hold_warning: Arc::new(Once::new()),
             clock,

@@ -15,7 +15,9 @@ fn about_votes(logs: &Logs) -> Vec<String> {
 
 #[tokio::test(start_paused = true)]
 async fn idle_client_warns_once_of_a_dead_node_and_logs_its_recovery() {
-    for (nodes, margin) in [(3, "2 of 3 nodes are voting, so no more"), (5, "so 1 more may fail")] {
+    for (nodes, margin) in
+        [(3, "2 of the 3 listed nodes are voting, so no more"), (5, "so 1 more may fail")]
+    {
         let logs = Logs::default();
         let _logging = logs.capture(Level::INFO);
         let (cluster, locker) = one_client(nodes).await;

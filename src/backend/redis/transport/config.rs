@@ -134,6 +134,9 @@ impl Kind {
             "rediss" | "valkeys" if kind == Self::Unix => Err("Unix sockets do not support TLS"),
             "rediss" | "valkeys" if cfg!(feature = "rustls") => Ok((kind, true)),
             "rediss" | "valkeys" => Err("TLS requires the `rustls` feature"),
+            "http" | "https" => {
+                Err("unknown scheme; for etcd, write etcds for https, and etcd for http")
+            }
             _ => Err(
                 "unknown scheme; use redis, rediss, valkey or valkeys, optionally with -sentinel, -cluster or +unix, or else unix, etcd, etcds, postgres, mysql, sqlite or memory",
             ),
@@ -455,7 +458,8 @@ mod tests {
             ("redis://h/0?db=2", Err("different databases")),
             ("redis://h?db=1&db=2", Err("different databases")),
             ("redis-cluster://h?db=2", Err("only supports database 0")),
-            ("redis://h?ssl=true", Err("use rediss://")),
+            ("redis://h?ssl=true", Err("starts with rediss for TLS")),
+            ("https://h:2379", Err("write etcds for https")),
             ("redis://h?ssl_cert_reqs=none", Err("danger_skip_verification")),
             ("redis://h?keyPrefix=app", Err("unknown query parameter")),
             ("\"redis://h\"", Err("remove any quotes")),
@@ -489,7 +493,7 @@ mod tests {
         }
 
         for (url, advice) in [
-            ("redis://a,b", "use redis-cluster://"),
+            ("redis://a,b", "use rediss-cluster://"),
             ("redis-cluster://a;b", "separate the seeds with commas"),
             ("redis-cluster://a,b&password=c", "separate the seeds with commas"),
             ("redis-cluster://a,b:port", "separate the seeds with commas"),

@@ -85,7 +85,7 @@ mod tests {
         }
 
         let error = Server::Url("redis://a?shards=2".to_owned()).shards().unwrap_err();
-        assert!(error.to_string().contains("requires a redis-cluster://"), "{error}");
+        assert!(error.to_string().contains("requires a rediss-cluster://"), "{error}");
     }
 
     #[test]

@@ -20,7 +20,8 @@ pub(super) const CLOSED: &str = "the connection was closed";
 pub(super) const CLOSED_IN_HANDSHAKE: &str = "the connection was closed during the handshake; the address may lead to \
     an unsupported proxy, such as twemproxy, or to a proxy whose server is down";
 pub(super) const ANNOUNCED_ADDRESS: &str = "the master's announced address";
-const MISSING_PASSWORD: &str = "the server requires a password (NOAUTH); add it after the URL's scheme, as in ://:password@host";
+const MISSING_PASSWORD: &str =
+    "the server requires a password (NOAUTH); add it to the URL, as in SCHEME://:password@host";
 const PROTECTED_MODE: &str = "the server is in protected mode, and accepts only local clients; give it a \
     password with requirepass or an ACL, and add that to the URL";
 const SOCKET_PERMISSION: &str = "for a Unix socket, give this user access to it and its directory, as with \

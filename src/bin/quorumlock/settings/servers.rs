@@ -228,7 +228,8 @@ impl Fleet {
     /// Describes a connection error. On Redis, the library itself names whitespace in a password.
     pub(crate) fn explain(&self, error: &ConnectError) -> String {
         let message = explain(error);
-        let is_rejected = matches!(error, ConnectError::Unfit { .. });
+        let is_rejected =
+            matches!(error, ConnectError::Unfit { .. }) && !message.contains("certificate");
         if is_rejected && !self.is_redis() && self.password.trim() != self.password {
             return format!("{message}; the text in password_file starts or ends with whitespace");
         }

@@ -16,15 +16,16 @@ use crate::client::guard::spans::IfHeld;
 use crate::{
     backend::interface::Grant,
     client::{guard::LockGuard, locker::Locker, slots::Slots},
-    types::AcquireError,
+    types::{AcquireError, Key},
 };
 
 impl Locker {
     /// Acquires a permit from a distributed semaphore, waiting until one is available.
     ///
     /// At most `permits` callers hold a permit at a time, across all processes. The waiters of one
-    /// client are served in arrival order; the order between clients is approximate. The call
-    /// times out after the client's [`wait_timeout`](crate::LockerBuilder::wait_timeout).
+    /// client are served in arrival order; the order between clients or
+    /// [identities](Self::with_identity) is approximate. The call times out after
+    /// the client's [`wait_timeout`](crate::LockerBuilder::wait_timeout).
     ///
     /// The permits are ordinary locks named `<name>#1`, `<name>#2` and so on.
     /// [`LockGuard::resource`] returns a permit's name, which [`holder`](Self::holder) accepts.
@@ -107,6 +108,15 @@ impl Locker {
     /// the whole queue.
     async fn wait_for_slot(&self, slots: &Slots, wait: Duration) -> Result<Grant, AcquireError> {
         let called = self.clock.now();
+
+        // Without a turn, the call still makes its last search.
+        let name = self.has_own_identity.then(|| Key::new(&slots.name));
+        let waiter = name.as_ref().map(|name| self.identity_turns.enter(name));
+        let _turn = match &waiter {
+            Some(waiter) => waiter.turn_within(wait).boxed().await,
+            None => None,
+        };
+
         loop {
             let left = wait.saturating_sub(self.clock.now().since(called));
             let may_wait = !left.is_zero();

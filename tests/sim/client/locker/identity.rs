@@ -1,6 +1,6 @@
 //! The identities of single calls, on the paths that the conformance cases cannot reach.
 
-use std::{convert::Infallible, future::pending};
+use std::{convert::Infallible, future::pending, sync::Mutex};
 
 use futures::future::join_all;
 use quorumlock::{LockOptions, Schedule};
@@ -98,14 +98,21 @@ async fn invalid_identity_fails_every_recipe_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_identities_share_a_semaphore() {
-    let (_cluster, locker) = one_client(3).await;
-    let calls = (0..200).map(async |number| {
-        let permit = locker.with_identity(format!("request-{number:03}")).permit("pool", 8).await?;
-        sleep(MS(50)).await;
-        permit.release().await.ok();
-        Ok::<_, quorumlock::AcquireError>(())
+async fn many_identities_take_turns_on_a_semaphore() {
+    let (cluster, locker) = one_client(1).await;
+    let (before, order) = (cluster.operations(), Mutex::new(Vec::new()));
+    let calls = (0..100_usize).map(async |number| {
+        let caller = locker.with_identity(format!("request-{number:03}"));
+        let permit = caller.permit("pool", 10).await.unwrap();
+        order.lock().unwrap().push(number);
+        sleep(MS(500)).await;
+        permit.release().await.unwrap();
     });
-    // Eight at a time need 1.25 s.
-    assert_eq!(timeout(SECS(4), join_all(calls)).await.unwrap(), vec![Ok(()); 200]);
+
+    // Ten at a time need 5 s.
+    timeout(SECS(7), join_all(calls)).await.unwrap();
+    let order = order.into_inner().unwrap();
+    assert!(order.iter().enumerate().all(|(place, number)| *number < place + 8), "{order:?}");
+    let operations = cluster.operations() - before;
+    assert!(operations < 1_500, "{operations}");
 }

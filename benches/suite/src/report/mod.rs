@@ -101,12 +101,13 @@ fn method(data: &Dataset, runs: &[Run]) -> String {
     }
 
     let disturbed: usize = runs.iter().map(|run| run.disturbed).sum();
-    write!(
-        text,
+    text.push_str(
         "\n\nWhen speed is compared with rslock, a round is repeated if other programs or the hypervisor used over 5% of a \
-         core; {disturbed} had such load in every attempt."
-    )
-    .ok();
+         core.",
+    );
+    if disturbed > 0 {
+        write!(text, " {disturbed} had such load in every attempt.").ok();
+    }
     let errors = data.of(network::NAME).filter(|figure| figure.metric == network::ERROR.name);
     if let Some(error) = errors.map(|figure| figure.spread().high).reduce(f64::max) {
         write!(text, " The largest error of a calibrated round trip was {error:.1}%.").ok();

@@ -261,5 +261,5 @@ fn quarantine_of_a_second_database_names_its_first_use() {
 fn password_without_a_colon_gets_a_hint() {
     let server = Server::with_args(&["--requirepass", "hunter2"]);
     let (_, output) = quorumlock(&format!("redis://hunter2@{}", server.addr()), "who");
-    assert!(output.contains("redis://:password@host") && !output.contains("hunter2"), "{output}");
+    assert!(output.contains("SCHEME://:password@host") && !output.contains("hunter2"), "{output}");
 }

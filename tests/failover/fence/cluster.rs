@@ -64,7 +64,7 @@ async fn every_name_reaches_its_master() {
     assert!(!guide::withdraw_ten(&locker, &redis).await);
 
     let error = write_error(&connect(&cluster.servers()[1].url()), KEY).await;
-    assert!(error.contains("use a redis-cluster:// URL"), "{error}");
+    assert!(error.contains("use a rediss-cluster:// URL"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

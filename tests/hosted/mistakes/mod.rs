@@ -80,8 +80,8 @@ async fn password_is_missing_or_lacks_its_colon() {
     let server = Server::with_args(&["--requirepass", "secret"]);
     let url = |credentials: &str| format!("redis://{credentials}{}", server.addr());
     assert_advice_works(&[
-        (url(""), "redis://:password@host", url(":secret@")),
-        (url("secret@"), "redis://:password@host", url(":secret@")),
+        (url(""), "SCHEME://:password@host", url(":secret@")),
+        (url("secret@"), "SCHEME://:password@host", url(":secret@")),
     ])
     .await;
 }
@@ -94,7 +94,7 @@ async fn sentinel_is_misaddressed() {
     let url =
         |name: &str| format!("redis-sentinel://{}?sentinelServiceName={name}", sentinel.addr());
     assert_advice_works(&[
-        (sentinel.url(), "use redis-sentinel://host:port?sentinelServiceName=", url("main")),
+        (sentinel.url(), "use rediss-sentinel://host:port?sentinelServiceName=", url("main")),
         (url("mymaster"), "set sentinelServiceName to a name from SENTINEL MASTERS", url("main")),
     ])
     .await;
@@ -108,7 +108,7 @@ async fn cluster_is_misaddressed() {
     let url = format!("redis-cluster://{}", server.addr());
     let alias = format!("localhost:{}", server.port());
     assert_advice_works(&[
-        (server.url(), "use a single redis-cluster:// URL", url.clone()),
+        (server.url(), "use a single rediss-cluster:// URL", url.clone()),
         (format!("{url},redis-cluster://{alias}"), "use one URL", format!("{url},{alias}")),
     ])
     .await;

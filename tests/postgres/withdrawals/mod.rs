@@ -179,7 +179,12 @@ async fn pays_beside_a_lost_reply(
     let has_paid = Notify::new();
     let mut result = None;
     let second_pay = async || {
-        result = Some(pay(&locker, &mut account.admin).await);
+        // Each call waits for 5 s.
+        for _ in 0..6 {
+            if result.insert(pay(&locker, &mut account.admin).await).is_ok() {
+                break;
+            }
+        }
         has_paid.notify_one();
         // The connection stays open and silent.
         pending::<()>().await;

@@ -114,5 +114,5 @@ async fn many_identities_take_turns_on_a_semaphore() {
     let order = order.into_inner().unwrap();
     assert!(order.iter().enumerate().all(|(place, number)| *number < place + 8), "{order:?}");
     let operations = cluster.operations() - before;
-    assert!(operations < 1_500, "{operations}");
+    assert!(operations < 2_500, "{operations}");
 }

@@ -2,17 +2,12 @@
 
 use std::time::Duration;
 
-use futures::future::{join, join_all};
-use quorumlock::{FencedGuard, LockOptions, Schedule};
-use tokio::time::{Instant, sleep, timeout};
+use futures::future::join_all;
+use tokio::time::sleep;
 
 use crate::{
     limited::{Limited, Shape},
-    support::{
-        bursts::Burst,
-        load::{Call, Load},
-        timing::{HOUR, MS, SECS},
-    },
+    support::{bursts::Burst, timing::SECS},
 };
 
 const SHAPE: Shape = Shape { writers: 1, batch: 1, commit: Duration::from_millis(10), declared: 4 };
@@ -81,54 +76,5 @@ async fn free_permits_are_found_beside_busy_workers() {
     tokio::select! {
         _ = workers => unreachable!(),
         () = calls => {}
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn backlog_starves_no_other_call() {
-    let (_store, locker) = Limited::connect(SHAPE).await;
-    let ticket = locker.acquire("detached").await.unwrap().detach(HOUR).await.unwrap();
-    let mut load = Load::new(vec![locker.clone()], Call::Run, HOUR).await;
-    load.offer(200, 5).await;
-
-    let others = async {
-        assert!(locker.holder("detached").await.unwrap().is_some());
-        drop(locker.resume(&ticket).await.unwrap());
-
-        let (sender, mut runs) = tokio::sync::mpsc::unbounded_channel();
-        let job = async |_: &FencedGuard, _| sender.send(());
-        tokio::select! {
-            _ = locker.schedule("job", Schedule::every(SECS(2)), job) => panic!("the job ended"),
-            _ = runs.recv() => {}
-        }
-    };
-    join(load.offer(200, 10), timeout(SECS(10), others)).await.1.unwrap();
-}
-
-#[tokio::test(start_paused = true)]
-async fn callers_with_a_timeout_get_most_of_the_capacity() {
-    let (_store, locker) = Limited::connect(SHAPE).await;
-    let mut load = Load::new(vec![locker], Call::Run, SECS(1)).await;
-    // A call acquires and releases its lock.
-    let capacity = SHAPE.writes_per_second() / 2;
-
-    load.offer(150, 5).await;
-    let served = load.offer(150, 10).await.successes / 10;
-    assert!(served >= capacity * 6 / 10, "{served} of {capacity}");
-    assert_eq!(load.lost_locks(), 0);
-}
-
-#[tokio::test(start_paused = true)]
-async fn calls_on_a_stalled_store_end_after_one_timeout() {
-    // Calls beyond the store's concurrency also wait once for a slot.
-    for (declared, limit) in [(64, SECS(4)), (2, SECS(7))] {
-        let (store, locker) = Limited::connect(Shape { declared, ..SHAPE }).await;
-        store.disk().stalled_until = Instant::now() + HOUR;
-        let locker = locker.with_options(LockOptions::new().wait_timeout(SECS(1)));
-        let calls = (0..20).map(async |number| {
-            sleep(MS(10 * number)).await;
-            locker.acquire(&number.to_string()).await.unwrap_err()
-        });
-        timeout(limit, join_all(calls)).await.unwrap();
     }
 }

@@ -31,7 +31,6 @@ use crate::{
         leased::{health::failed_attempt, timer::LeaseTimer},
         local_queue::Waiter,
         loss::Expiring,
-        throttle::Share,
     },
     runtime::{Moment, due_after},
     types::{AcquireError, Answer, Key, LockParams, NodeFailure, OwnerId, millis},
@@ -44,21 +43,6 @@ const LOG_LOCAL_WAIT_AFTER: Duration = Duration::from_millis(100);
 struct UnconfirmedClaim {
     owner: OwnerId,
     error: AcquireError,
-}
-
-/// The throttle's share of an attempt that waits for a slot. Dropping this shows that its caller has given up.
-struct Unstarted(Option<Share>);
-
-impl Unstarted {
-    fn start(mut self) -> Option<Share> {
-        self.0.take()
-    }
-}
-
-impl Drop for Unstarted {
-    fn drop(&mut self) {
-        self.0.take().into_iter().for_each(Share::cancelled);
-    }
 }
 
 impl Session {
@@ -288,28 +272,14 @@ impl Session {
             return Err(self.calls.congested(CALL_TIMEOUT));
         }
 
-        let mut unstarted = Unstarted(None);
-        let started = self.calls.clock.now();
-        if let Some(attempts) = self.attempts.as_ref().filter(|_| !pacing.was_refused()) {
-            let waited = params.wait.saturating_sub(time_left);
-            let admitted = attempts.admit(claim.0.name(), params, waited).await;
-            // If the renewals have left no room meanwhile, report that cause.
-            self.renewals.headroom.check(params)?;
-            unstarted.0 = admitted.map_err(|_| self.calls.congested(CALL_TIMEOUT))?;
-        }
-
-        // The wait for the throttle counts towards that for a slot.
-        let throttled = self.calls.clock.now().since(started);
         let reply_timeout = call_timeout(params);
-        let max_wait_for_slot = time_left.max(reply_timeout).saturating_sub(throttled);
-
         let tracked = Arc::clone(&claim.0);
         let has_failed_put = self.calls.retries.has_failed_put();
         let request = Request {
             store: self.calls.timed(reply_timeout),
             identity: Arc::clone(identity),
             ttl: params.ttl,
-            waits: params.may_queue && time_left > throttled,
+            waits: params.may_queue && !time_left.is_zero(),
             // Set if this waiter's writes to the queue or the lock keep conflicting.
             is_starved: pacing.is_starved(self.calls.clock.now()),
             has_given_up,
@@ -323,13 +293,11 @@ impl Session {
         let headroom = Arc::clone(&self.renewals.headroom);
         let params = *params;
         let attempt = async move {
-            let mut share = unstarted.start();
             // Earlier calls may have used up the headroom while this one waited for a slot.
             headroom.check(&params)?;
-            let attempt = request.attempt(&mut *tracked.lock().await?).await?;
-            share.iter_mut().for_each(Share::answered);
-            Ok(attempt)
+            request.attempt(&mut *tracked.lock().await?).await
         };
+        let max_wait_for_slot = time_left.max(reply_timeout);
         let result = self.calls.run(Class::Acquire, max_wait_for_slot, attempt).await;
 
         // If the attempt got no slot because of the renewals, report that cause.

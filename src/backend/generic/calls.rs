@@ -200,10 +200,6 @@ impl Calls {
                     // The slot is held until the operation ends.
                     None => operation.await,
                 },
-                // The throttle may have used up an attempt's wait, and a brief silence shows no fault.
-                Err(_elapsed) if class == Class::Acquire => {
-                    Err(this.congested(max_wait_for_slot.max(CALL_TIMEOUT)))
-                }
                 Err(_elapsed) => Err(this.congested(max_wait_for_slot)),
             };
 

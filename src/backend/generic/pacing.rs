@@ -32,11 +32,6 @@ pub(super) struct Pacing {
 }
 
 impl Pacing {
-    /// Whether the next attempt is a poll.
-    pub(super) fn was_refused(&self) -> bool {
-        self.latest.is_some()
-    }
-
     pub(super) fn new(now: Moment) -> Self {
         Self { latest: None, at_position_since: now, queued: now, was_notified: false }
     }

@@ -28,7 +28,6 @@ use crate::{
         headroom::Headroom,
         interface::{RecordKind, Unanswered},
         leased::{
-            attempts::Attempts,
             health::{DRAIN_TIMEOUT, wait_for_shutdown},
             renewal::Renewals,
         },
@@ -78,8 +77,6 @@ pub(super) struct Session {
     /// Whether the latest write that tried to take a lock created its key.
     pub(super) was_new_name: Arc<AtomicBool>,
     pub(super) outage_log: OutageLog,
-    /// `None` for a store in this process, whose calls never queue.
-    pub(super) attempts: Option<Attempts>,
     pub(super) local_queues: LocalQueues,
     /// The same limit for calls that only retry outages. They must not queue behind waiters.
     pub(super) local_tries: LocalQueues,
@@ -158,8 +155,6 @@ impl Session {
         // How many of this client's tasks wait for one lock in the store. The others queue locally.
         let local_waiters = if calls.is_in_process() { queue::MAX_QUEUED } else { LOCAL_WAITERS };
         Self {
-            attempts: (!calls.is_in_process())
-                .then(|| Attempts::start(calls.profile.concurrency, environment)),
             renewals,
             calls,
             claims,
@@ -241,7 +236,6 @@ impl Session {
         self.shutdown.call_once(|| {
             // Holders must see the loss before their locks are released.
             self.renewals.shut_down();
-            self.attempts.iter().for_each(Attempts::close);
             self.claims.abandon_all();
             // Make the releases skip their backoff. Closing the two trackers lets `wait` return
             // once they are empty.

@@ -1,4 +1,7 @@
-//! Applies the [throttle](crate::backend::throttle) to the attempts of a backend with one logical node.
+//! Applies the [throttle](crate::backend::throttle) to the attempts on etcd and PostgreSQL.
+//!
+//! Stores have none. Their attempts share a few slots with the polls, whose delay would close the
+//! window, and a backlog of seconds is normal for them.
 //!
 //! Only replies adapt the window, because each backend has its own backoff for failures. The polls
 //! of a waiter are not throttled.
@@ -15,23 +18,23 @@ use crate::{
 const MIN_DELAY: Duration = Duration::from_millis(400);
 /// Twice this is still within the request timeout of 3 s, which costs a connection.
 const MAX_DELAY: Duration = Duration::from_secs(1);
+/// With fewer initial attempts, a silent server would keep a small burst waiting for two timeouts.
+const INITIAL: usize = 32;
 /// Allows 512 attempts, which is more than any of these backends runs at once.
 const CEILING: usize = 1024;
 /// Even a call with a shorter wait may queue for as long as a request may take.
 const MIN_WAIT: Duration = Duration::from_secs(3);
 
-/// The initial window of etcd and PostgreSQL. Both commit concurrent requests together.
-#[cfg(any(feature = "etcd", feature = "postgres"))]
-pub(crate) const ONE_COMMIT: usize = 32;
-
 pub(crate) struct Attempts(Throttle);
 
 impl Attempts {
-    /// `initial` is the number of attempts that the backend runs at once. With fewer, a slow lock or a
-    /// silent server would keep other calls waiting although there is no overload.
-    pub(crate) fn start(initial: usize, environment: &Environment) -> Self {
-        let limits =
-            Limits { initial, ceiling: CEILING, min_delay: MIN_DELAY, max_delay: MAX_DELAY };
+    pub(crate) fn start(environment: &Environment) -> Self {
+        let limits = Limits {
+            initial: INITIAL,
+            ceiling: CEILING,
+            min_delay: MIN_DELAY,
+            max_delay: MAX_DELAY,
+        };
         Self(Throttle::start(1, limits, Box::new(|| false), environment))
     }
 

@@ -4,4 +4,5 @@ pub(super) mod timer;
 pub(super) mod renewal;
 pub(super) mod health;
 pub(super) mod outcome;
+#[cfg(any(feature = "etcd", feature = "postgres"))]
 pub(super) mod attempts;

@@ -162,6 +162,7 @@ impl<W> Gate<W> {
         self.queues.of(caller.kind).leave(&caller.id, now);
     }
 
+    #[cfg(any(feature = "etcd", feature = "postgres"))]
     pub(super) fn gave_up(&mut self, kind: Kind, since: Instant, now: Instant) {
         self.queues.of(kind).gave_up(since, now);
     }

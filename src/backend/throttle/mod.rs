@@ -300,6 +300,7 @@ impl Share {
     }
 
     /// Records that the caller has given up, and that its request was therefore cancelled.
+    #[cfg(any(feature = "etcd", feature = "postgres"))]
     pub(crate) fn cancelled(mut self) {
         self.timed_out();
         let Flight { shared, kind, since, .. } = &*self.flight;

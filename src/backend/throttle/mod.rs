@@ -68,6 +68,10 @@ struct State {
 /// [shares](Self::share) have a reply, or when it and all its shares are dropped.
 pub(crate) struct Slot(Arc<Flight>);
 
+#[cfg_attr(
+    not(any(feature = "etcd", feature = "postgres")),
+    expect(dead_code, reason = "only those backends report a cancellation")
+)]
 struct Flight {
     shared: Arc<Shared>,
     kind: Kind,

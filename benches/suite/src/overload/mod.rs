@@ -82,7 +82,7 @@ async fn measure(kind: Kind, fleet: &Fleet, load: Load) -> f64 {
 
     let mut urls = Vec::new();
     let mut schedules = Vec::new();
-    for server in fleet.iter() {
+    for server in fleet {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         urls.push(format!("redis://{}", listener.local_addr().expect("an address")));
         let schedule = Schedule::new();
@@ -105,7 +105,7 @@ async fn measure(kind: Kind, fleet: &Fleet, load: Load) -> f64 {
             for schedule in &schedules {
                 schedule.add(STALL);
             }
-            sleep(STALL + Duration::from_secs(10) - PERIOD).await;
+            sleep(STALL + Duration::from_secs(10).saturating_sub(PERIOD)).await;
         }
     }
     sleep(PERIOD).await;

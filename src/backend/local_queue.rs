@@ -46,6 +46,12 @@ impl LocalQueues {
             queues.entry(key.clone()).or_insert_with(|| Arc::new(Semaphore::new(self.turns)));
         Waiter { queues: self, key, queue: Some(Arc::clone(queue)) }
     }
+
+    /// The number of tasks in the queue for `key`, with or without a turn.
+    pub(crate) fn len(&self, key: &Key) -> usize {
+        let queues = self.by_key.lock();
+        queues.get(key).map_or(0, |queue| Arc::strong_count(queue).saturating_sub(1))
+    }
 }
 
 impl Waiter<'_> {

@@ -27,6 +27,7 @@ mod slow;
 mod limited;
 mod headroom;
 mod bursts;
+mod overload;
 mod reserve;
 mod slots;
 mod ordinary;

@@ -14,7 +14,7 @@ use tokio::{sync::SemaphorePermit, time::timeout_at};
 
 use super::{
     attempt::{Attempt, Refusal, Request},
-    calls::{CALL_TIMEOUT, Class, call_timeout},
+    calls::{CALL_TIMEOUT, Class, Order, call_timeout},
     claim::{Phase, Written},
     claims::{ClaimGuard, Release},
     held::HeldLock,
@@ -33,7 +33,9 @@ use crate::{
         loss::Expiring,
     },
     runtime::{Moment, due_after},
-    types::{AcquireError, Answer, Key, LockParams, NodeFailure, OwnerId, millis},
+    types::{
+        AcquireError, Answer, Key, LockParams, NodeFailure, OwnerId, millis, options::Precedence,
+    },
 };
 
 /// A shorter wait for the client's own calls is normal, and is not logged.
@@ -298,13 +300,26 @@ impl Session {
             request.attempt(&mut *tracked.lock().await?).await
         };
         let max_wait_for_slot = time_left.max(reply_timeout);
-        let result = self.calls.run(Class::Acquire, max_wait_for_slot, attempt).await;
+        let order = self.order_of(claim.0.name(), &params);
+        let result = self
+            .calls
+            .run_with_slot_limit(Class::Acquire, order, max_wait_for_slot, None, attempt)
+            .await;
 
         // If the attempt got no slot because of the renewals, report that cause.
         if let Err(NodeFailure::Overloaded { .. }) = result {
             return self.renewals.headroom.check(&params).and(result);
         }
         result
+    }
+
+    fn order_of(&self, name: &str, params: &LockParams) -> Order {
+        if params.precedence == Precedence::High {
+            return Order::Urgent;
+        }
+        // Waiters for one name keep their order.
+        let has_rivals = self.local_queues.len(&Key::new(name)) > 1;
+        if has_rivals { Order::Arrival } else { Order::Independent }
     }
 
     fn attempt_failed(&self, lock: &str, cause: NodeFailure) -> AcquireError {

@@ -18,12 +18,12 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-pub(super) use super::shares::Class;
+pub(super) use super::{backlog::Order, shares::Class};
 use super::{
     erased::ErasedStore,
     outage::Evidence,
     retries::Retries,
-    slots::{Order, Slot, Slots},
+    slots::{Slot, Slots},
 };
 use crate::{
     backend::{
@@ -162,7 +162,9 @@ impl Calls {
         max_wait_for_slot: Duration,
         operation: impl Future<Output = Result<T, NodeFailure>> + Send + 'static,
     ) -> Result<T, NodeFailure> {
-        self.run_with_slot_limit(class, Order::Arrival, max_wait_for_slot, None, operation).await
+        // Attempts choose their own order. The others of their class, such as reads, can only wait briefly.
+        let order = if class == Class::Acquire { Order::Urgent } else { Order::Arrival };
+        self.run_with_slot_limit(class, order, max_wait_for_slot, None, operation).await
     }
 
     /// Runs an operation once its class has a free slot, for which it waits up to `max_wait_for_slot`.
@@ -186,10 +188,11 @@ impl Calls {
         self.spawner.spawn(async move {
             // Counts the operation in the node's status, without limiting it.
             let _counted = Permit::take(&this.in_flight, class.counted_as(), usize::MAX);
+            let queued = this.clock.now();
             let slot = tokio::select! {
                 biased;
                 // The caller was cancelled before the operation started.
-                () = sender.closed() => return,
+                () = sender.closed() => return this.slots.cancelled(class, this.clock.now().since(queued)),
                 slot = timeout(max_wait_for_slot, this.slots.take(class, order)) => slot,
             };
 
@@ -375,7 +378,8 @@ impl Timed {
         let reply = if self.calls.is_in_process() {
             Ok(call.await)
         } else {
-            timeout(self.limit, call).await
+            let sent = self.calls.clock.now();
+            timeout(self.limit, call).await.inspect_err(|_| self.calls.slots.timed_out(sent))
         };
         self.calls.retries.record(evidence(reply.as_ref().ok(), access));
 

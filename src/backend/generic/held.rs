@@ -6,10 +6,10 @@ use futures::TryFutureExt;
 use tokio::time::timeout;
 
 use super::{
+    backlog::Order,
     calls::{Class, call_timeout},
     lease::Lease,
     session::Session,
-    slots::Order,
 };
 use crate::{
     backend::{

@@ -8,9 +8,9 @@ use std::{ops::Deref, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
 use super::{
+    backlog::Order,
     calls::{Class, call_timeout},
     claims::ClaimGuard,
-    slots::Order,
 };
 use crate::{
     backend::{

@@ -22,6 +22,8 @@ pub(crate) mod erased;
 mod outage;
 mod retries;
 mod shares;
+mod congestion;
+mod backlog;
 mod slots;
 mod calls;
 mod monitor;

@@ -1,32 +1,20 @@
-//! Queues operations until their class has a free slot. [`Shares`] decides how many it has.
+//! Queues operations until their class has a free slot.
 //!
-//! Renewals start in the order of their deadlines, and other operations in arrival order.
+//! [`Shares`] and [`Congestion`] decide how many slots it has, and its [`Backlog`] decides the order.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::shares::{Class, PerClass, Shares};
+use super::{
+    backlog::{Backlog, Order, Position},
+    congestion::Congestion,
+    shares::{Class, PerClass, Shares},
+};
 use crate::{
     backend::store::Profile,
     runtime::{Clock, Moment, Mutex},
 };
-
-/// How an operation is ordered among the queued ones of its class.
-#[derive(Clone, Copy)]
-pub(super) enum Order {
-    /// Behind all of them. A caller's extensions therefore cannot starve renewals, or be starved.
-    Arrival,
-    /// By the expiry of its lock, which is this far away.
-    Expiry(Duration),
-}
-
-/// A place in the queue of a class. The smallest one starts first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Position {
-    deadline: Option<Moment>,
-    arrival: u64,
-}
 
 pub(super) struct Slots {
     clock: Clock,
@@ -35,10 +23,10 @@ pub(super) struct Slots {
 
 struct State {
     shares: Shares,
+    congestion: Congestion,
     running: PerClass<usize>,
     /// An operation that may start receives the number of running operations of its class.
-    queues: PerClass<BTreeMap<Position, oneshot::Sender<usize>>>,
-    arrivals: u64,
+    queues: PerClass<Backlog<oneshot::Sender<usize>>>,
 }
 
 /// An operation's place in its queue, and then its slot. Dropping it frees either.
@@ -55,9 +43,9 @@ impl Slots {
     pub(super) fn new(clock: Clock, profile: &Profile) -> Self {
         let state = State {
             shares: Shares::new(profile),
+            congestion: Congestion::new(),
             running: PerClass::default(),
             queues: PerClass::default(),
-            arrivals: 0,
         };
         Self { clock, state: Mutex::new(state) }
     }
@@ -69,20 +57,35 @@ impl Slots {
 
     /// Records a write that succeeded, and was sent at `sent`.
     pub(super) fn write_succeeded(&self, sent: Moment) {
-        let latency = self.clock.now().since(sent);
-        let State { shares, running, .. } = &mut *self.state.lock();
-        shares.write_succeeded(latency, running);
+        let now = self.clock.now();
+        let State { shares, congestion, running, .. } = &mut *self.state.lock();
+        shares.write_succeeded(now.since(sent), running);
+        congestion.write_succeeded(sent, now, *running.of(Class::Acquire));
+    }
+
+    /// Records a call that timed out, and was sent at `sent`.
+    pub(super) fn timed_out(&self, sent: Moment) {
+        let now = self.clock.now();
+        let State { congestion, running, .. } = &mut *self.state.lock();
+        congestion.timed_out(sent, now, *running.of(Class::Acquire));
+    }
+
+    /// Records that a caller was cancelled after it had `waited` for a slot.
+    pub(super) fn cancelled(&self, class: Class, waited: Duration) {
+        let now = self.clock.now();
+        self.state.lock().queues.of(class).cancelled(waited, now);
     }
 
     /// Waits for a slot. Cancel safe.
     pub(super) async fn take(&self, class: Class, order: Order) -> Slot<'_> {
         let now = self.clock.now();
-        let deadline = match order {
-            Order::Arrival => None,
-            Order::Expiry(remaining) => Some(now.plus(remaining)),
-        };
         let (sender, receiver) = oneshot::channel();
-        let position = self.state.lock().enqueue(class, deadline, sender);
+        let position = {
+            let mut state = self.state.lock();
+            let position = state.queues.of(class).push(order, sender, now);
+            state.start_queued(now);
+            position
+        };
 
         let mut slot = Slot { slots: self, class, position, started: now, ahead: 0 };
         // Only dropping `slot` removes the sender without a message.
@@ -93,32 +96,24 @@ impl Slots {
 }
 
 impl State {
-    fn enqueue(
-        &mut self,
-        class: Class,
-        deadline: Option<Moment>,
-        start: oneshot::Sender<usize>,
-    ) -> Position {
-        let last = self.queues.of(class).last_key_value();
-        let deadline = deadline.or(last.and_then(|(last, _)| last.deadline));
-        let position = Position { deadline, arrival: self.arrivals };
-        self.arrivals = self.arrivals.wrapping_add(1);
-        self.queues.of(class).insert(position, start);
-        self.start_queued();
-        position
-    }
-
-    fn start_queued(&mut self) {
+    fn start_queued(&mut self, now: Moment) {
         for class in Class::BY_PRIORITY {
-            let has_queued_renewals = !self.queues.of(Class::Renewal).is_empty();
-            while self.shares.admits(class, &self.running, has_queued_renewals) {
-                let Some((_, start)) = self.queues.of(class).pop_first() else { break };
+            while self.has_free_slot(class, now) {
+                let Some(start) = self.queues.of(class).pop(now) else { break };
                 let running = self.running.of(class);
                 // If the operation has just been cancelled, its `Slot` frees the slot again.
                 start.send(*running).ok();
                 *running = running.saturating_add(1);
             }
         }
+    }
+
+    fn has_free_slot(&mut self, class: Class, now: Moment) -> bool {
+        if class == Class::Acquire && *self.running.of(class) >= self.congestion.limit(now) {
+            return false;
+        }
+        let has_queued_renewals = !self.queues.of(Class::Renewal).is_empty();
+        self.shares.admits(class, &self.running, has_queued_renewals)
     }
 }
 
@@ -141,12 +136,13 @@ impl Slot<'_> {
 
 impl Drop for Slot<'_> {
     fn drop(&mut self) {
+        let now = self.slots.clock.now();
         let mut state = self.slots.state.lock();
-        let was_queued = state.queues.of(self.class).remove(&self.position).is_some();
+        let was_queued = state.queues.of(self.class).remove(self.position).is_some();
         if !was_queued {
             let running = state.running.of(self.class);
             *running = running.saturating_sub(1);
         }
-        state.start_queued();
+        state.start_queued(now);
     }
 }

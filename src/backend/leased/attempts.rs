@@ -1,8 +1,5 @@
 //! Applies the [throttle](crate::backend::throttle) to the attempts on etcd and PostgreSQL.
 //!
-//! Stores have none. Their attempts share a few slots with the polls, whose delay would close the
-//! window, and a backlog of seconds is normal for them.
-//!
 //! Only replies adapt the window, because each backend has its own backoff for failures. The polls
 //! of a waiter are not throttled.
 

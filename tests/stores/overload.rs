@@ -1,0 +1,124 @@
+//! Steady load beyond the capacity of a store, in virtual time.
+
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use quorumlock::{FencedGuard, Locker, Schedule};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{
+    limited::{Limited, Shape},
+    support::{
+        load::{Call, Load},
+        timing::{HOUR, MS, SECS},
+    },
+};
+
+const SHAPE: Shape = Shape { writers: 1, batch: 1, commit: Duration::from_millis(5), declared: 8 };
+/// In calls per second. A call writes twice, to acquire and to release its lock.
+const CAPACITY: u32 = 100;
+
+async fn clients(count: usize) -> (Limited, Vec<Locker>) {
+    let (store, first) = Limited::connect(SHAPE).await;
+    let mut clients = vec![first];
+    while clients.len() < count {
+        clients.push(store.client().await);
+    }
+    (store, clients)
+}
+
+/// Returns the successes per second over the next 10 s.
+async fn served(load: &mut Load, per_second: u32) -> u32 {
+    u32::try_from(load.offer(per_second, 10).await.successes / 10).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn backlog_starves_no_other_call() {
+    let (_store, locker) = Limited::connect(SHAPE).await;
+    let ticket = locker.acquire("detached").await.unwrap().detach(HOUR).await.unwrap();
+    let mut load = Load::new(vec![locker.clone()], Call::Run, HOUR).await;
+    load.offer(4 * CAPACITY, 5).await;
+
+    let others = async {
+        assert!(locker.holder("detached").await.unwrap().is_some());
+        drop(locker.resume(&ticket).await.unwrap());
+
+        let (sender, mut runs) = mpsc::unbounded_channel();
+        let job = async |_: &FencedGuard, _| sender.send(());
+        tokio::select! {
+            _ = locker.schedule("job", Schedule::every(SECS(2)), job) => panic!("the job ended"),
+            _ = runs.recv() => {}
+        }
+    };
+    let (_, others) = join(load.offer(4 * CAPACITY, 10), timeout(SECS(10), others)).await;
+    others.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_with_a_timeout_get_most_of_the_capacity() {
+    let (_store, clients) = clients(1).await;
+    let mut load = Load::new(clients, Call::Run, SECS(1)).await;
+    load.offer(3 * CAPACITY, 5).await;
+
+    let served = served(&mut load, 3 * CAPACITY).await;
+    assert!(served >= CAPACITY * 8 / 10, "{served}");
+    assert_eq!(load.lost_locks(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_for_one_name_keep_their_order_while_others_give_up() {
+    let (_store, locker) = Limited::connect(SHAPE).await;
+    let mut load = Load::new(vec![locker.clone()], Call::Run, SECS(1)).await;
+    load.offer(3 * CAPACITY, 3).await;
+
+    let waiters = join_all((0..3).map(async |number| {
+        sleep(MS(number)).await;
+        let guard = locker.acquire("shared").await.unwrap();
+        let acquired = Instant::now();
+        guard.release().await.unwrap();
+        acquired
+    }));
+    let (_, acquired) = join(load.offer(3 * CAPACITY, 15), waiters).await;
+    assert!(acquired.is_sorted(), "{acquired:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_clients_keep_their_locks_and_most_of_the_capacity() {
+    let (_store, clients) = clients(50).await;
+    let mut load = Load::new(clients, Call::Run, HOUR).await;
+    load.offer(3 * CAPACITY, 15).await;
+
+    let served = served(&mut load, 3 * CAPACITY).await;
+    assert!(served >= CAPACITY * 6 / 10, "{served}");
+    assert_eq!(load.lost_locks(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_clients_recover_from_a_stall() {
+    let (store, clients) = clients(50).await;
+    let mut load = Load::new(clients, Call::Run, HOUR).await;
+    load.offer(CAPACITY / 2, 2).await;
+    store.disk().stalled_until = Instant::now() + SECS(3);
+    load.offer(CAPACITY / 2, 13).await;
+
+    let mut outcomes = load.offer(CAPACITY / 2, 5).await;
+    assert!(outcomes.errors.is_empty() && outcomes.median() < MS(100), "{outcomes:?}");
+    assert_eq!(load.lost_locks(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_for_the_same_set_share_their_tries() {
+    let (store, locker) = Limited::connect(SHAPE).await;
+    let names: Vec<_> = (0..64).map(|index| format!("r{index:02}")).collect();
+    let _first = locker.acquire(&names[0]).await.unwrap();
+    let before = store.model.state().calls;
+
+    // The tries are wasted, because each call must wait for the first lock.
+    let calls = (0..100).map(|_| locker.acquire_all(&names));
+    assert!(timeout(SECS(1), join_all(calls)).await.is_err());
+    let calls = store.model.state().calls - before;
+    assert!(calls < 300, "{calls}");
+}

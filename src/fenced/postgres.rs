@@ -1,6 +1,6 @@
 //! Checks fencing tokens inside PostgreSQL transactions.
 //!
-//! Start each transaction with [`begin`]. The [guide](crate::guide#fencing-writes) has an example.
+//! Start each transaction with [`begin`]. The manual's page `docs/fencing.md` has an example.
 //!
 //! [`MIGRATION`] creates a table with one row per resource. [`check`] locks that row until the
 //! transaction ends, so a concurrent writer blocks in its own check and then sees the committed
@@ -31,7 +31,7 @@ use crate::types::FencingToken;
 ///
 /// # Examples
 ///
-/// The [guide](crate::guide#fencing-writes) has a withdrawal.
+/// The manual's page `docs/fencing.md` has a withdrawal.
 pub async fn begin<'c>(
     client: &'c mut Client,
     resource: &str,

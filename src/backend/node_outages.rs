@@ -64,9 +64,12 @@ impl Outage {
         let is_restart = tolerance == Tolerance::Restart;
         let limit = if is_restart { RESTART } else { BRIEF_FAULT };
         let mut overdue_at = self.since.get_or_insert(now).checked_add(limit)?;
-        if let (NodeState::Quarantined { until: Some(until), .. }, true) = (state, is_restart) {
-            let first_ends = self.quarantine_ends.get_or_insert(*until);
-            overdue_at = overdue_at.max(first_ends.checked_add(BRIEF_FAULT)?);
+        match state {
+            NodeState::Quarantined { until: Some(until), .. } if is_restart => {
+                let first_ends = self.quarantine_ends.get_or_insert(*until);
+                overdue_at = overdue_at.max(first_ends.checked_add(BRIEF_FAULT)?);
+            }
+            _ => {}
         }
         self.overdue_at = Some(overdue_at);
         if now < overdue_at || self.reported.len() >= MAX_CAUSES {

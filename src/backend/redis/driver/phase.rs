@@ -16,7 +16,7 @@ pub(super) enum Phase {
     /// The node is joining, quarantined or refused.
     Excluded {
         state: NodeState,
-        /// The cause of `state`, if `connect` waits it out.
+        /// The cause of `state`, if callers must distinguish it.
         cause: Option<Cause>,
     },
     /// The node is reported as voting, but votes are deferred until its marker is confirmed. A client

@@ -137,8 +137,8 @@ async fn repeat(acquisition: &Acquisition<'_>) -> Result<Granted, AcquireError> 
             quorum.throttle.admit(Kind::Poll, key, cost, Duration::ZERO, end).await
         } else {
             // Even a shorter wait outlasts the few round trips in which the window opens for a burst.
-            let gets_longer = attempts == 1 && left < params.node_timeout && quorum.is_voting();
-            let limit = if gets_longer { due_after(params.node_timeout) } else { end };
+            let is_too_short = attempts == 1 && left < params.node_timeout && quorum.is_voting();
+            let limit = if is_too_short { due_after(params.node_timeout) } else { end };
             let waited = params.wait.saturating_sub(left);
             quorum.throttle.admit(Kind::of(params), key, cost, waited, limit).await
         };

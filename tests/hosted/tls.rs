@@ -364,13 +364,11 @@ async fn advice_for_a_cluster_or_a_sentinel_keeps_tls() {
 
 #[tokio::test]
 async fn old_client_certificate_names_the_remedy() {
-    // The first bytes of the signed part are the version. In base64, these are those of 3 and of 1.
     let pki = Pki::for_name("127.0.0.1");
-    let pem = String::from_utf8(pki.pem("cert")).unwrap();
-    let encodings = [("oAMCAQI", "oAMCAQA"), ("AwIBAg", "AwIBAA"), ("ADAgEC", "ADAgEA")];
-    let (new, old) = encodings.into_iter().find(|(new, _)| pem[..60].contains(new)).expect(&pem);
+    let old =
+        crate::support::certificates::as_version_1(&String::from_utf8(pki.pem("cert")).unwrap());
 
-    let tls = pki.trusted().client_certificate_pem(pem.replacen(new, old, 1), pki.pem("key"));
+    let tls = pki.trusted().client_certificate_pem(old, pki.pem("key"));
     let error = single("rediss://127.0.0.1:1").tls(tls).connect_lazy().unwrap_err().to_string();
     assert!(error.contains("client certificate is X.509 version 1"), "{error}");
 }

@@ -170,3 +170,36 @@ fn unknown_issuer_names_the_option_of_each_backend() {
         assert!(stderr.contains(&format!("CA with {option}")), "{url}: {stderr}");
     }
 }
+
+#[cfg(feature = "mysql")]
+#[test]
+#[ignore = "slow"]
+fn old_client_certificate_for_mysql_names_the_remedy() {
+    use crate::support::{certificates::as_version_1, mysql::MySql};
+
+    let files = Certificates::generate();
+    files.write("old", &as_version_1(&files.read("cert")));
+    let [ca, cert, key, old] = ["ca", "cert", "key", "old"].map(|name| files.path(name));
+    let server = MySql::with_args(&[&format!("--ssl-cert={cert}"), &format!("--ssl-key={key}")]);
+
+    let url = format!("{}?ssl-ca={ca}&ssl-cert={old}&ssl-key={key}", server.url());
+    let stderr = String::from_utf8(cli(&files, &url, "", RUN).stderr).unwrap();
+    assert!(stderr.contains("ssl-cert is X.509 version 1"), "{stderr}");
+}
+
+#[cfg(feature = "etcd")]
+#[test]
+#[ignore = "slow"]
+fn plain_url_for_etcd_with_tls_names_the_scheme() {
+    let files = Certificates::generate();
+    let etcds =
+        crate::support::etcd::Etcds::with_tls(&["cert", "key"].map(|name| files.path(name)));
+
+    let output = cli(&files, &format!("etcd://127.0.0.1:{}", etcds.port(0)), "", RUN);
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(stderr.contains("use etcds://"), "{stderr}");
+    assert_succeeds(
+        &cli(&files, &format!("etcds://127.0.0.1:{}", etcds.port(0)), "", RUN),
+        "etcds",
+    );
+}

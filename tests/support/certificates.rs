@@ -64,3 +64,11 @@ impl Certificates {
         guard.release().await.unwrap();
     }
 }
+
+/// Relabels a certificate as X.509 version 1, which invalidates its signature.
+pub fn as_version_1(pem: &str) -> String {
+    // The first bytes of the signed part are the version. In base64, these are those of 3 and of 1.
+    let encodings = [("oAMCAQI", "oAMCAQA"), ("AwIBAg", "AwIBAA"), ("ADAgEC", "ADAgEA")];
+    let (new, old) = encodings.into_iter().find(|(new, _)| pem[..60].contains(new)).expect(pem);
+    pem.replacen(new, old, 1)
+}

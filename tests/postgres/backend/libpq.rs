@@ -310,4 +310,11 @@ async fn command_accepts_each_form_from_each_source() {
     for tail in ["password=hunter2", "password=a hunter2", "password=hunter2 sslcrl=a"] {
         cli(&format!("{bare} user=app {tail}"), &[], &["who", "--verbose"]).await.unwrap_err();
     }
+
+    let config = config(&bare);
+    for (wrong, is_named) in [(format!("{password} \n"), true), ("hunter2\n".to_owned(), false)] {
+        server.write("password", &wrong);
+        let error = cli("", &[], &["who", "--config", &config]).await.unwrap_err();
+        assert_eq!(error.contains("whitespace"), is_named, "{error}");
+    }
 }

@@ -3,13 +3,13 @@
 use std::{convert::Infallible, future::pending, sync::Mutex};
 
 use futures::future::join_all;
-use quorumlock::{LockOptions, Schedule};
+use quorumlock::{LockOptions, Once, Schedule};
 use tokio::time::{sleep, timeout};
 
 use crate::{
     fixture::{
-        backends, left_behind, new_cluster, one_client, process, set_round_trip, two_clients,
-        until_clean,
+        DONE, backends, left_behind, new_cluster, once, one_client, process, recorded_on,
+        set_round_trip, two_clients, until_clean,
     },
     support::timing::{HOUR, MS, SECS},
 };
@@ -58,6 +58,18 @@ async fn cancelled_calls_leave_no_key_and_restore_the_ticket() {
     assert!(locker.holder("detached").await.unwrap().unwrap().is_detached());
     caller.resume(&ticket).await.unwrap().release().await.unwrap();
     assert!(until_clean(&cluster).await < SECS(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_with_an_identity_repairs_a_completion_record() {
+    let (cluster, locker) = one_client(3).await;
+    once(&locker).await.unwrap();
+    cluster.delete_key(0, DONE);
+
+    // A node only accepts the copy if the job's lock has the expected value.
+    assert_eq!(once(&locker.with_identity("request-1")).await, Ok(Once::AlreadyRan));
+    sleep(MS(100)).await;
+    assert_eq!(recorded_on(&cluster), [0, 1, 2]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,17 +5,26 @@
 
 # shellcheck source=.ci/tools.sh
 source .ci/tools.sh
+# shellcheck source=.ci/adapters.sh
+source .ci/adapters.sh
 
 # shellcheck disable=SC2034 # read by `.ci/run`
 release=(
     gate slow advisories semver toolchains features install bursts
-    simulation-5000 chaos_all_faults chaos_docker chaos_released chaos_adapter-{consul,kubernetes,zookeeper}
+    simulation-5000 chaos_all_faults chaos_docker chaos_released
 )
 # shellcheck disable=SC2034
 rotation=(
     quickstart sqlx servers adapter-{consul,kubernetes,zookeeper} determinism models benchmarks
     mutants-{1..3} simulation-20000 chaos-600
 )
+for adapter in "${adapters[@]}"; do
+    if adapter_has_changed "$adapter" "$(previous_release)"; then
+        release+=("chaos_adapter-$adapter")
+    else
+        rotation+=("chaos_adapter-$adapter")
+    fi
+done
 
 run_stage() {
     # Also installs protoc, which the etcd client needs to build.
@@ -49,8 +58,8 @@ stage_changed() {
     stage_gate
     stage_slow
     if grep -q '^benches/' <<<"$files"; then stage_benchmarks; fi
-    for adapter in consul kubernetes zookeeper; do
-        if grep -qE "^(Cargo|src/|stores/($adapter/|[^/]*$))" <<<"$files"; then
+    for adapter in "${adapters[@]}"; do
+        if adapter_has_changed "$adapter" "$BASE"; then
             step "stores/$adapter/tests/run"
             step must_run_tests env CHAOS_SECONDS=60 "stores/$adapter/tests/run" chaos
         fi

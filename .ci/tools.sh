@@ -15,6 +15,12 @@ fail() {
     exit 1
 }
 
+# Prints the last commit in the table of versions.
+previous_release() {
+    # shellcheck disable=SC2016 # the backticks are Markdown
+    sed -n 's/^| [0-9.]* | `\([0-9a-f]*\)` |.*/\1/p' docs/upgrading.md | tail -n 1
+}
+
 # Runs a test command with a name filter. `cargo test` would succeed if that matched nothing.
 must_run_tests() {
     local output status=0

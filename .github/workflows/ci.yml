@@ -34,6 +34,9 @@ jobs:
       stages: ${{ steps.list.outputs.stages }}
     steps:
       - uses: actions/checkout@v7
+        with:
+          # A release only searches the adapters that have changed since the previous one.
+          fetch-depth: 0
       - id: list
         run: |
           case $GITHUB_EVENT_NAME in

@@ -72,3 +72,38 @@ fn filter_that_matches_no_test_fails() {
         assert_eq!(output.unwrap().status.success(), passes, "{command}");
     }
 }
+
+#[test]
+fn adapter_is_searched_only_if_it_can_be_affected() {
+    const SCRIPT: &str = r#"
+        set -euo pipefail
+        git init --quiet
+        mkdir -p src/backend/{generic,store/sqlite} stores/{consul,kubernetes}
+        echo 'version = "1"' | tee Cargo.toml stores/Cargo.lock src/backend/generic/a.rs >/dev/null
+        git add . && git -c user.name=test -c user.email=test@localhost commit --quiet --message base
+        eval "$1"
+
+        source "$0"
+        for adapter in "${adapters[@]}"; do
+            if adapter_has_changed "$adapter" "${base:-HEAD}"; then echo "$adapter"; fi
+        done"#;
+    const ALL: &str = "consul\nkubernetes\nzookeeper\n";
+
+    for (change, searched) in [
+        ("echo a >src/backend/store/sqlite/a.rs; echo a >stores/consul/README.md", ""),
+        (r#"echo 'version = "2"' | tee Cargo.toml >stores/Cargo.lock"#, ""),
+        ("echo a >stores/consul/a.rs", "consul\n"),
+        ("echo 'checksum = 1' >>stores/Cargo.lock", ALL),
+        ("echo a >>src/backend/generic/a.rs", ALL),
+        ("base=unknown", ALL),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let mut bash = Command::new("bash");
+        bash.args(["-c", SCRIPT]).arg(root().join(".ci/adapters.sh")).arg(change);
+        // A user's settings could sign the commit, and a hook's variables name another repository.
+        bash.env_clear().envs(std::env::vars_os().filter(|(name, _)| name == "PATH"));
+        let output = bash.current_dir(&directory).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(String::from_utf8(output.stdout).unwrap(), searched, "{change}");
+    }
+}

@@ -1,6 +1,9 @@
 //! Renders the totals of all deployments as a page of the manual.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use quorumlock::conformance::chaos::{Excuse, Rule, SECOND, Summary};
 
@@ -36,6 +39,8 @@ pub(crate) fn render(totals: &BTreeMap<String, Total>, findings: &str) -> String
     };
     let excused = excused_on_real_servers(totals);
     let deployments = deployments(totals);
+    let versions = versions(totals);
+    let findings = known_violations(findings);
     let transfers = grouped(all.transfers.try_into().unwrap());
     let causes = causes(&all);
     let rates = detection_rates(totals);
@@ -53,15 +58,16 @@ A search cannot prove that no bug remains, and this one covers no hosted service
 
 ## Deployments
 
-| Deployment | Version | Minutes | Faults met | Contended grants | Kills | [Rejected writes](#the-ledger) | Violations |
-|---|---|--:|--:|--:|--:|--:|--:|
+| Deployment | Minutes | Faults met | Contended grants | Kills | [Rejected writes](#the-ledger) | Violations |
+|---|--:|--:|--:|--:|--:|--:|
 {deployments}
+{versions}
 In a release, each deployment must meet every kind of fault that it declares at least once. With a released client, it runs only one schedule. Simulated minutes are virtual.
 A grant is contended if another client requested the lock while it was held. Kills are the crashes of servers and clients, without those that are part of another fault. Schedules whose clients were starved of CPU count only if they failed.
 
 ## Findings
 
-A violation of exclusion, token order, the ledger, tickets or jobs blocks a release. On new simulated seeds, at most 1 in 1,000 schedules may lose a lock or report a wrong readiness, and only for a documented reason that the checker does not model. The following violations come from these or earlier searches, and can still occur:
+A violation of exclusion, token order, the ledger, tickets or jobs blocks a release. On new simulated seeds, at most 1 in 1,000 schedules may lose a lock or report a wrong readiness, and only for a documented reason that the checker does not model. These violations can still occur:
 
 {findings}
 ## The ledger
@@ -128,8 +134,6 @@ fn deployments(totals: &BTreeMap<String, Total>) -> String {
     let mut mixed_count = 0;
     for (name, total) in totals {
         if name.ends_with(WITH_RELEASED) {
-            mixed.commits.extend(total.commits.clone());
-            mixed.versions.extend(total.versions.clone());
             mixed.released.extend(total.released.clone());
             mixed.summary.add(&total.summary);
             mixed_count += 1;
@@ -149,17 +153,49 @@ fn list(items: &BTreeSet<String>) -> String {
 }
 
 fn deployment(name: &str, total: &Total, faults: &str) -> String {
-    let Total { commits, versions, summary, .. } = total;
-    let version = if commits.is_empty() {
-        "not recorded".to_owned()
-    } else {
-        format!("{} (`{}`)", list(versions), list(commits))
-    };
+    let summary = &total.summary;
     let minutes = grouped(summary.time / (60 * SECOND));
     let rejected = summary.stale_writes.try_into().unwrap();
     let counts = [summary.contended_grants, summary.kills, rejected, summary.violations];
     let counts = counts.map(grouped).join(" | ");
-    format!("| {name} | {version} | {minutes} | {faults} | {counts} |\n")
+    format!("| {name} | {minutes} | {faults} | {counts} |\n")
+}
+
+/// Names the version that most deployments ran, and then the exceptions.
+fn versions(totals: &BTreeMap<String, Total>) -> String {
+    let mut by_version = BTreeMap::<String, BTreeSet<String>>::new();
+    for (name, total) in totals {
+        let version = if total.commits.is_empty() {
+            "an unrecorded version".to_owned()
+        } else {
+            format!("{} (`{}`)", list(&total.versions), list(&total.commits))
+        };
+        let is_mixed = name.ends_with(WITH_RELEASED);
+        let row = if is_mixed { "the schedules with a released client" } else { name };
+        by_version.entry(version).or_default().insert(row.to_owned());
+    }
+
+    let mut by_count = Vec::from_iter(by_version);
+    by_count.sort_by_key(|(_, rows)| Reverse(rows.len()));
+    let Some(((usual, _), others)) = by_count.split_first() else { return String::new() };
+    let mut clauses = vec![format!("The searches ran on {usual}")];
+    for (version, rows) in others {
+        clauses.push(format!("{} ran on {version}", list(rows)));
+    }
+    clauses.join("; ") + "."
+}
+
+/// Turns the table in `findings.md` into a list of its causes, and keeps the text below it.
+fn known_violations(findings: &str) -> String {
+    const HEADER_LINES: usize = 2;
+    let mut lines = Vec::new();
+    for line in findings.lines().skip(HEADER_LINES) {
+        match line.strip_prefix("| ").and_then(|row| row.split_once(" | ")) {
+            Some((cause, _)) => lines.push(format!("- {cause}.\n")),
+            None => lines.push(format!("{line}\n")),
+        }
+    }
+    lines.concat()
 }
 
 fn causes(all: &Summary) -> String {

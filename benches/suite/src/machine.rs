@@ -33,7 +33,7 @@ pub fn versions() -> Vec<String> {
         let version = Running::start_program(program, &["version"]).line();
         versions.insert(1, format!("the previous release {version}"));
     }
-    let libraries = ["fred", "rslock", "redis", "distributed-lock-redis", "sqlx", "tokio"];
+    let libraries = ["rslock", "redis", "sqlx", "tokio"];
     versions.extend(libraries.iter().map(|name| format!("{name} {}", locked(name))));
     if let Some(postgres) = crate::postgres::server::binary() {
         let version = output(&postgres.to_string_lossy(), "--version");

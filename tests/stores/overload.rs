@@ -122,3 +122,28 @@ async fn calls_for_the_same_set_share_their_tries() {
     let calls = store.model.state().calls - before;
     assert!(calls < 300, "{calls}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn store_that_becomes_slower_keeps_its_throughput() {
+    let (store, locker) = Limited::connect(Shape { writers: 64, ..SHAPE }).await;
+    let mut load = Load::new(vec![locker], Call::Run, HOUR).await;
+    store.disk().shape.commit = MS(1_200);
+    load.offer(4, 20).await;
+
+    let mut outcomes = load.offer(4, 20).await;
+    assert!(outcomes.errors.is_empty() && outcomes.median() < SECS(3), "{outcomes:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_do_not_pass_a_burst_of_tries() {
+    let (_store, locker) = Limited::connect(SHAPE).await;
+    let tries = join_all(
+        (0..200).map(async |number| locker.try_acquire(&number.to_string()).await.unwrap()),
+    );
+    let read = async {
+        sleep(MS(1)).await;
+        locker.holder("100").await.unwrap()
+    };
+    let (_guards, holder) = join(tries, read).await;
+    assert!(holder.is_some());
+}

@@ -314,7 +314,8 @@ impl Session {
     }
 
     fn order_of(&self, name: &str, params: &LockParams) -> Order {
-        if params.precedence == Precedence::High {
+        // Like a read, an attempt without a wait can only queue briefly.
+        if params.wait.is_zero() || params.precedence == Precedence::High {
             return Order::Urgent;
         }
         // Waiters for one name keep their order.

@@ -110,6 +110,7 @@ impl Calls {
         environment: &Environment,
     ) -> Self {
         let renewals = profile.renewal_concurrency();
+        let timeout = node_timeout.max(CALL_TIMEOUT);
         Self {
             store,
             clock: environment.clock,
@@ -119,11 +120,11 @@ impl Calls {
             written: Notify::new(),
             retries: Retries::new(environment.clock, environment.random.clone()),
             has_granted: AtomicBool::new(false),
-            timeout: node_timeout.max(CALL_TIMEOUT),
+            timeout,
             succeeded: Mutex::default(),
             status: Arc::downgrade(status),
             in_flight,
-            slots: Slots::new(environment.clock, &profile),
+            slots: Slots::new(environment.clock, &profile, timeout),
             // Limits the slow renewals that have freed their slots, but are still running.
             overdue: Semaphore::new(renewals),
             profile,

@@ -40,10 +40,11 @@ pub(super) struct Slot<'a> {
 }
 
 impl Slots {
-    pub(super) fn new(clock: Clock, profile: &Profile) -> Self {
+    /// `timeout` is that of a call.
+    pub(super) fn new(clock: Clock, profile: &Profile, timeout: Duration) -> Self {
         let state = State {
             shares: Shares::new(profile),
-            congestion: Congestion::new(),
+            congestion: Congestion::new(timeout),
             running: PerClass::default(),
             queues: PerClass::default(),
         };

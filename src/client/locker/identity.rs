@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::Locker;
 use crate::types::{OptionsError, identity};
 
-/// How many callers with their own identity search one semaphore at a time. Each needs a dispatcher of
+/// How many identities search one semaphore at a time. Each needs a dispatcher of
 /// its own, because a request stores the identity before it is known which caller gets the permit.
 pub(super) const MAX_PERMIT_WAITERS: usize = 8;
 
@@ -28,8 +28,9 @@ impl Locker {
     ///   that calls them. A detached lock has none.
     /// - With [raw keys](crate::LockerBuilder::raw_lock_keys), the identity is part of the key's value.
     /// - A scheduled job records it as the host of its run.
-    /// - On a semaphore, eight such callers of a client compete like separate clients, and the others
-    ///   wait behind them in arrival order. Keep polling these calls, because each holds its place.
+    /// - On a semaphore, eight identities of a client compete like separate clients, and the others
+    ///   wait behind them in arrival order. They therefore get about eight permits per round trip.
+    ///   A call that does not wait, or no longer does, searches at once.
     /// - On Redis, only requests whose identities have equal lengths share a batch.
     ///
     /// # Examples

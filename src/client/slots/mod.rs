@@ -15,7 +15,7 @@ use crate::{
         slot_turns::SlotTurns,
     },
     types::{
-        AcquireError, LockParams, OptionsError,
+        AcquireError, Key, LockParams, OptionsError,
         options::{Precedence, check_count},
         resource::check_stem,
     },
@@ -47,6 +47,11 @@ impl Slots {
 
     pub(in crate::client) fn lock_name(&self, slot: usize) -> String {
         format!("{}#{slot}", self.name)
+    }
+
+    /// Identifies the semaphore and its size, whatever the caller's identity and options.
+    pub(in crate::client) fn key(&self) -> Key {
+        Key::new(&self.lock_name(self.count))
     }
 
     pub(in crate::client) fn all(&self) -> RangeInclusive<usize> {

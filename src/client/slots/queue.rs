@@ -106,6 +106,19 @@ impl Queues {
         })
     }
 
+    /// Resolves once a caller has stopped waiting, or none is left. Only the dispatcher may call this.
+    pub(in crate::client) async fn until_wait_ends(&self, slots: &Slots) {
+        loop {
+            let changed = match self.state().queues.get(slots) {
+                Some(queue) if queue.impatient.is_empty() && !queue.callers.is_empty() => {
+                    Arc::clone(&queue.changed)
+                }
+                Some(_) | None => return,
+            };
+            changed.notified().await;
+        }
+    }
+
     /// Fails all callers.
     pub(in crate::client) fn remove(&self, slots: &Slots) {
         self.state().queues.remove(slots);

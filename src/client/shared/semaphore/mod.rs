@@ -16,7 +16,7 @@ use crate::client::guard::spans::IfHeld;
 use crate::{
     backend::interface::Grant,
     client::{guard::LockGuard, locker::Locker, slots::Slots},
-    types::{AcquireError, Key},
+    types::AcquireError,
 };
 
 impl Locker {
@@ -108,14 +108,6 @@ impl Locker {
     /// the whole queue.
     async fn wait_for_slot(&self, slots: &Slots, wait: Duration) -> Result<Grant, AcquireError> {
         let called = self.clock.now();
-
-        // Without a turn, the call still makes its last search.
-        let name = self.has_own_identity.then(|| Key::new(&slots.name));
-        let waiter = name.as_ref().map(|name| self.identity_turns.enter(name));
-        let _turn = match &waiter {
-            Some(waiter) => waiter.turn_within(wait).boxed().await,
-            None => None,
-        };
 
         loop {
             let left = wait.saturating_sub(self.clock.now().since(called));

@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, future::pending, sync::Mutex};
 
-use futures::future::join_all;
+use futures::{FutureExt, future::join_all};
 use quorumlock::{LockOptions, Once, Schedule};
 use tokio::time::{sleep, timeout};
 
@@ -127,4 +127,40 @@ async fn many_identities_take_turns_on_a_semaphore() {
     assert!(order.iter().enumerate().all(|(place, number)| *number < place + 8), "{order:?}");
     let operations = cluster.operations() - before;
     assert!(operations < 2_500, "{operations}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_or_blocked_identities_do_not_delay_a_free_permit() {
+    let (_cluster, locker) = one_client(1).await;
+    let _only = locker.permit("pool", 1).await.unwrap();
+    let permit = async |number: usize, permits| {
+        locker.with_identity(format!("request-{number}")).permit("pool", permits).await
+    };
+
+    // Half of these calls find no free permit, and none is polled again.
+    let mut calls: Vec<_> = (0..20).map(|n| Box::pin(permit(n, [1, 100][n % 2]))).collect();
+    for call in &mut calls {
+        assert!(call.now_or_never().is_none());
+    }
+    drop(timeout(SECS(1), permit(20, 100)).await.unwrap().unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn busy_identities_do_not_starve_another() {
+    let (_cluster, locker) = one_client(1).await;
+    let workers = join_all((0..24).map(async |worker| {
+        let tenant = locker.with_identity(format!("tenant-{}", worker % 8));
+        loop {
+            let _permit = tenant.permit("pool", 2).await.unwrap();
+            sleep(MS(100)).await;
+        }
+    }));
+    let latecomer = async {
+        sleep(SECS(1)).await;
+        timeout(SECS(5), locker.with_identity("late").permit("pool", 2)).await
+    };
+    tokio::select! {
+        _ = workers => unreachable!(),
+        permit = latecomer => drop(permit.unwrap().unwrap()),
+    }
 }

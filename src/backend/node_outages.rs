@@ -39,10 +39,13 @@ pub enum OutageChange {
 /// One node's time without a vote.
 #[derive(Debug, Default)]
 struct Outage {
-    /// When the outage is reported, unless the state changes.
-    overdue_at: Option<Instant>,
-    /// `None` while the node votes.
+    /// When the outage is reported or ends, unless the state changes.
+    check_at: Option<Instant>,
+    /// `None` if there is no outage.
     since: Option<Instant>,
+    /// Whether the outage only ends once the node has kept voting for a while.
+    is_slow: bool,
+    voting_since: Option<Instant>,
     /// The end of the outage's first quarantine. One that keeps restarting needs an operator.
     quarantine_ends: Option<Instant>,
     reported: BTreeSet<String>,
@@ -56,22 +59,22 @@ impl Outage {
         now: Instant,
     ) -> Option<OutageChange> {
         if *state == NodeState::Voting {
-            let was_reported = !self.reported.is_empty();
-            *self = Self::default();
-            return was_reported.then_some(OutageChange::Recovered);
+            return self.observe_voting(now);
         }
 
         let is_restart = tolerance == Tolerance::Restart;
+        self.voting_since = None;
+        if cause_of(state).is_some() {
+            self.is_slow = is_restart && *state == NodeState::Unresponsive;
+        }
+
         let limit = if is_restart { RESTART } else { BRIEF_FAULT };
         let mut overdue_at = self.since.get_or_insert(now).checked_add(limit)?;
-        match state {
-            NodeState::Quarantined { until: Some(until), .. } if is_restart => {
-                let first_ends = self.quarantine_ends.get_or_insert(*until);
-                overdue_at = overdue_at.max(first_ends.checked_add(BRIEF_FAULT)?);
-            }
-            _ => {}
+        if let Some(until) = end_of_quarantine(state).filter(|_| is_restart) {
+            let first_ends = self.quarantine_ends.get_or_insert(until);
+            overdue_at = overdue_at.max(first_ends.checked_add(BRIEF_FAULT)?);
         }
-        self.overdue_at = Some(overdue_at);
+        self.check_at = Some(overdue_at);
         if now < overdue_at || self.reported.len() >= MAX_CAUSES {
             return None;
         }
@@ -80,6 +83,24 @@ impl Outage {
         let is_new = self.reported.insert(cause_of(state)?);
         is_new.then_some(if is_first { OutageChange::Overdue } else { OutageChange::OtherCause })
     }
+
+    fn observe_voting(&mut self, now: Instant) -> Option<OutageChange> {
+        // A node that is too slow for every vote still counts as voting after each late reply.
+        let confirmed_at = self.voting_since.get_or_insert(now).checked_add(BRIEF_FAULT)?;
+        if self.is_slow && now < confirmed_at {
+            self.check_at = Some(confirmed_at);
+            return None;
+        }
+
+        let was_reported = !self.reported.is_empty();
+        *self = Self::default();
+        was_reported.then_some(OutageChange::Recovered)
+    }
+}
+
+fn end_of_quarantine(state: &NodeState) -> Option<Instant> {
+    let NodeState::Quarantined { until, .. } = state else { return None };
+    *until
 }
 
 /// Returns `None` for a state that soon gives way to another.
@@ -125,7 +146,7 @@ impl NodeOutages {
                 }
             }
 
-            let deadlines = self.nodes.iter().filter_map(|(_, outage)| outage.overdue_at);
+            let deadlines = self.nodes.iter().filter_map(|(_, outage)| outage.check_at);
             if let Some(deadline) = deadlines.filter(|at| *at > now).min() {
                 if let Ok(event) = timeout_at(deadline, self.events.next()).await {
                     event?;

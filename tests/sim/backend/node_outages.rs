@@ -1,10 +1,11 @@
 //! The warning of a fleet that has lost its spare.
 
+use quorumlock::sim::LinkFaults;
 use tokio::time::sleep;
 use tracing::Level;
 
 use crate::{
-    fixture::one_client,
+    fixture::{new_cluster, one_client, process},
     logs::Logs,
     support::timing::{MINUTE, SECS},
 };
@@ -51,4 +52,37 @@ async fn slow_rolling_restart_is_silent() {
         sleep(SECS(20)).await;
     }
     assert_eq!(about_votes(&logs), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_is_too_slow_for_every_vote_is_reported() {
+    let logs = Logs::default();
+    let _logging = logs.capture(Level::INFO);
+    let cluster = new_cluster(3);
+    let (client, locker) = process(&cluster).await;
+    let lock_for = async |seconds| {
+        for _ in 0..seconds {
+            drop(locker.acquire("r").await.unwrap());
+            sleep(SECS(1)).await;
+        }
+    };
+
+    // Occasional delays do not add up.
+    for _ in 0..8 {
+        client.set_link(1, LinkFaults::latency(600, 600));
+        lock_for(2).await;
+        client.set_link(1, LinkFaults::latency(1, 1));
+        lock_for(10).await;
+    }
+    assert_eq!(about_votes(&logs), [""; 0]);
+
+    client.set_link(1, LinkFaults::latency(600, 600));
+    lock_for(120).await;
+    let [warning] = about_votes(&logs).try_into().unwrap();
+    assert!(warning.contains("not responding"), "{warning}");
+
+    client.set_link(1, LinkFaults::latency(1, 1));
+    lock_for(10).await;
+    let [recovery] = about_votes(&logs).try_into().unwrap();
+    assert!(recovery.contains("is voting again"), "{recovery}");
 }

@@ -183,3 +183,15 @@ async fn option_for_another_backend_names_the_remedy() {
     let error = Locker::builder().urls("etcd://127.0.0.1:1").existing_fleet().connect_lazy();
     assert!(error.unwrap_err().to_string().ends_with("; remove that option"));
 }
+
+#[tokio::test]
+async fn scheme_of_another_deployment_names_the_remedy() {
+    let server = Server::start();
+    for (scheme, query, remedy) in [
+        ("redis-cluster", "", "remove -cluster"),
+        ("redis-sentinel", "?sentinelServiceName=m", "the sentinels' port"),
+    ] {
+        let error = connect_error(&(server.url().replacen("redis", scheme, 1) + query)).await;
+        assert!(error.contains(remedy) && !error.contains("start later"), "{error}");
+    }
+}

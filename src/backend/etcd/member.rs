@@ -102,7 +102,7 @@ impl Member {
         &self,
         call: &impl Fn(Arc<Client>) -> F,
     ) -> Result<T, NodeFailure> {
-        let client = self.client().await?;
+        let client = self.client().await.map_err(|failure| self.with_advice(failure))?;
         let sent = Instant::now();
         let mut reply = call(Arc::clone(&client)).await;
         if reply.as_ref().is_err_and(is_stale_token) {
@@ -110,13 +110,23 @@ impl Member {
             self.discard(&client);
             reply = call(self.client().await?).await;
         }
-        let value = reply.map_err(|error| failure(&error))?;
+        let value = reply.map_err(|error| self.with_advice(failure(&error)))?;
 
         self.cluster_ids.record(&self.name, &value);
         let mut state = self.state();
         state.last_reply = Some(Instant::now());
         state.latency = sent.elapsed();
         Ok(value)
+    }
+
+    /// Once the member has replied, its TLS settings cannot be the cause of a closed connection.
+    fn with_advice(&self, mut failure: NodeFailure) -> NodeFailure {
+        if let NodeFailure::Disconnected { cause } = &mut failure {
+            if self.state().last_reply.is_none() {
+                cause.push_str(tls_advice(cause, self.url.starts_with("https:")));
+            }
+        }
+        failure
     }
 
     /// How long a reply may take before the member counts as unresponsive. A slow member gets more time.
@@ -220,10 +230,7 @@ fn failure(error: &Error) -> NodeFailure {
         while let Some(deeper) = cause.source() {
             cause = deeper;
         }
-        let mut cause = advise_ca(cause.to_string(), "the TLS option ca_file");
-        if cause.contains("stream closed because of a broken pipe") {
-            cause.push_str("; if the member expects TLS, use etcds://");
-        }
+        let cause = advise_ca(cause.to_string(), "the TLS option ca_file");
         return NodeFailure::Disconnected { cause };
     }
 
@@ -237,8 +244,46 @@ fn failure(error: &Error) -> NodeFailure {
     NodeFailure::Rejected { message }
 }
 
+/// Returns the likely remedy for a member that closes its first connection with this `cause`.
+fn tls_advice(cause: &str, uses_tls: bool) -> &'static str {
+    // The member's alert races with the end of the connection.
+    const REJECTIONS: [&str; 5] = [
+        "BadCertificate",
+        "CertificateRequired",
+        "connection closed",
+        "broken pipe",
+        "Connection reset",
+    ];
+
+    if !uses_tls && cause.contains("broken pipe") {
+        "; if the member expects TLS, use etcds://"
+    } else if uses_tls && cause.contains("handshake eof") {
+        "; perhaps the member does not speak TLS on this port"
+    } else if uses_tls && REJECTIONS.iter().any(|text| cause.contains(text)) {
+        "; if the member requires a client certificate, set the TLS option client_certificate_files"
+    } else {
+        ""
+    }
+}
+
 /// Whether the auth token has expired, was lost in a restart, or predates a change to users or roles.
 fn is_stale_token(error: &Error) -> bool {
     let Error::GRpcStatus(status) = error else { return false };
     ["invalid auth token", "is old"].iter().any(|text| status.message().contains(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::tls_advice;
+
+    #[test]
+    fn advice_depends_on_the_scheme() {
+        let broken = "stream closed because of a broken pipe";
+        assert!(tls_advice(broken, false).contains("etcds://"));
+        for cause in [broken, "connection closed", "received fatal alert: BadCertificate"] {
+            assert!(tls_advice(cause, true).contains("client_certificate_files"), "{cause}");
+        }
+        assert!(tls_advice("tls handshake eof", true).contains("does not speak TLS"));
+        assert_eq!(tls_advice("Connection refused (os error 111)", true), "");
+    }
 }

@@ -247,7 +247,11 @@ fn syntax_error(expression: &str) -> ScheduleError {
 /// Returns the time zone that a word of an expression names, with or without a prefix such as `TZ=`.
 fn misplaced_zone(word: &str) -> Option<&str> {
     let name = word.rsplit('=').next()?;
-    parse_zone(name).is_ok().then_some(name)
+    // A misspelt zone counts too. In a field, a number follows the slash.
+    let has_city = name.split_once('/').is_some_and(|(area, city)| {
+        area.starts_with(char::is_alphabetic) && city.starts_with(char::is_alphabetic)
+    });
+    (has_city || parse_zone(name).is_ok()).then_some(name)
 }
 
 /// Finds the invalid field by parsing each one alone, because the parser does not report it.
@@ -285,6 +289,12 @@ mod tests {
             let (zone, fields) = split_zone(advised).unwrap();
             assert!(ZonedCron::parse(fields, zone).is_ok(), "{advised}");
         }
+    }
+
+    #[test]
+    fn misplaced_zone_may_be_misspelt() {
+        let error = ZonedCron::parse("0 6 * * * America/NewYork", "UTC").unwrap_err().to_string();
+        assert!(error.contains("a time zone goes first"), "{error}");
     }
 
     #[test]

@@ -76,6 +76,10 @@ pub(crate) fn is_transient(error: &str) -> bool {
 fn with_advice(error: &str) -> String {
     let advice = if ErrorCode::CrossSlot.appears_in(error) {
         r#"; this server requires all keys in one slot: stop all clients, and set key_prefix("{quorumlock}:") in each"#
+    } else if error.contains("cluster support disabled") {
+        "; the server is not a Cluster node, so remove -cluster from the scheme"
+    } else if error.starts_with("ERR unknown command") && error.contains("SENTINEL") {
+        "; the server is not a sentinel, so give the sentinels' port, usually 26379"
     } else if error.starts_with("ERR unknown command") {
         "; the server or a proxy has disabled or renamed that command"
     } else if is_migration(error) {
@@ -196,7 +200,10 @@ pub(super) fn io_message(details: &str) -> String {
         ),
         ("NotValidForName", "the server's certificate is not valid for this host name"),
         ("InvalidCertificate(Expired", "the server's certificate has expired"),
-        ("CertificateRequired", "the server requires a client certificate"),
+        (
+            "CertificateRequired",
+            "the server requires a client certificate; set the TLS option client_certificate_files",
+        ),
         ("UnknownCA", "the server does not trust the client certificate"),
         ("InvalidContentType", "the server does not speak TLS on this port"),
         ("close_notify", CLOSED),

@@ -105,6 +105,10 @@ pub(crate) fn explain(error: &impl ToString) -> String {
             "connect_timeout in the config file, or -w for `run`",
         )
         .replace("tls()", "[tls]")
+        .replace(
+            "the TLS option client_certificate_files",
+            "cert_file and key_file in the config file's [tls] table",
+        )
         .replace("the TLS option ca_file", "ca_file in the config file's [tls] table")
         .replace(
             "TlsOptions::danger_skip_verification()",

@@ -86,17 +86,6 @@ async fn waiters_for_one_name_keep_their_order_while_others_give_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_clients_keep_their_locks_and_most_of_the_capacity() {
-    let (_store, clients) = clients(50).await;
-    let mut load = Load::new(clients, Call::Run, HOUR).await;
-    load.offer(3 * CAPACITY, 15).await;
-
-    let served = served(&mut load, 3 * CAPACITY).await;
-    assert!(served >= CAPACITY * 6 / 10, "{served}");
-    assert_eq!(load.lost_locks(), 0);
-}
-
-#[tokio::test(start_paused = true)]
 async fn many_clients_recover_from_a_stall() {
     let (store, clients) = clients(50).await;
     let mut load = Load::new(clients, Call::Run, HOUR).await;
@@ -146,4 +135,17 @@ async fn reads_do_not_pass_a_burst_of_tries() {
     };
     let (_guards, holder) = join(tries, read).await;
     assert!(holder.is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn try_does_not_pass_a_waiter_for_its_name() {
+    let (_store, locker) = Limited::connect(SHAPE).await;
+    let others = join_all((0..50).map(async |number| locker.acquire(&number.to_string()).await));
+    let later = async {
+        sleep(MS(1)).await;
+        locker.try_acquire("shared").await
+    };
+
+    let (_others, first, later) = tokio::join!(biased; others, locker.acquire("shared"), later);
+    assert!(first.is_ok() && later.unwrap_err().is_contended());
 }

@@ -314,13 +314,18 @@ impl Session {
     }
 
     fn order_of(&self, name: &str, params: &LockParams) -> Order {
-        // Like a read, an attempt without a wait can only queue briefly.
-        if params.wait.is_zero() || params.precedence == Precedence::High {
+        if params.precedence == Precedence::High {
             return Order::Urgent;
         }
-        // Waiters for one name keep their order.
-        let has_rivals = self.local_queues.len(&Key::new(name)) > 1;
-        if has_rivals { Order::Arrival } else { Order::Independent }
+
+        // Callers for one name keep their order. This one counts as a waiter if it may queue.
+        let waiters = self.local_queues.len(&Key::new(name));
+        if waiters > usize::from(params.may_queue) {
+            return Order::Arrival;
+        }
+
+        // Like a read, an attempt without a wait can only queue briefly.
+        if params.wait.is_zero() { Order::Urgent } else { Order::Independent }
     }
 
     fn attempt_failed(&self, lock: &str, cause: NodeFailure) -> AcquireError {

@@ -110,7 +110,6 @@ impl Calls {
         environment: &Environment,
     ) -> Self {
         let renewals = profile.renewal_concurrency();
-        let timeout = node_timeout.max(CALL_TIMEOUT);
         Self {
             store,
             clock: environment.clock,
@@ -120,11 +119,11 @@ impl Calls {
             written: Notify::new(),
             retries: Retries::new(environment.clock, environment.random.clone()),
             has_granted: AtomicBool::new(false),
-            timeout,
+            timeout: node_timeout.max(CALL_TIMEOUT),
             succeeded: Mutex::default(),
             status: Arc::downgrade(status),
             in_flight,
-            slots: Slots::new(environment.clock, &profile, timeout),
+            slots: Slots::new(environment.clock, &profile),
             // Limits the slow renewals that have freed their slots, but are still running.
             overdue: Semaphore::new(renewals),
             profile,
@@ -379,8 +378,7 @@ impl Timed {
         let reply = if self.calls.is_in_process() {
             Ok(call.await)
         } else {
-            let sent = self.calls.clock.now();
-            timeout(self.limit, call).await.inspect_err(|_| self.calls.slots.timed_out(sent))
+            timeout(self.limit, call).await
         };
         self.calls.retries.record(evidence(reply.as_ref().ok(), access));
 

@@ -22,7 +22,6 @@ pub(crate) mod erased;
 mod outage;
 mod retries;
 mod shares;
-mod congestion;
 mod backlog;
 mod slots;
 mod calls;

@@ -1,6 +1,6 @@
 //! Queues operations until their class has a free slot.
 //!
-//! [`Shares`] and [`Congestion`] decide how many slots it has, and its [`Backlog`] decides the order.
+//! [`Shares`] decides how many slots it has, and its [`Backlog`] decides the order.
 
 use std::time::Duration;
 
@@ -8,7 +8,6 @@ use tokio::sync::oneshot;
 
 use super::{
     backlog::{Backlog, Order, Position},
-    congestion::Congestion,
     shares::{Class, PerClass, Shares},
 };
 use crate::{
@@ -23,7 +22,6 @@ pub(super) struct Slots {
 
 struct State {
     shares: Shares,
-    congestion: Congestion,
     running: PerClass<usize>,
     /// An operation that may start receives the number of running operations of its class.
     queues: PerClass<Backlog<oneshot::Sender<usize>>>,
@@ -40,11 +38,9 @@ pub(super) struct Slot<'a> {
 }
 
 impl Slots {
-    /// `timeout` is that of a call.
-    pub(super) fn new(clock: Clock, profile: &Profile, timeout: Duration) -> Self {
+    pub(super) fn new(clock: Clock, profile: &Profile) -> Self {
         let state = State {
             shares: Shares::new(profile),
-            congestion: Congestion::new(timeout),
             running: PerClass::default(),
             queues: PerClass::default(),
         };
@@ -58,17 +54,9 @@ impl Slots {
 
     /// Records a write that succeeded, and was sent at `sent`.
     pub(super) fn write_succeeded(&self, sent: Moment) {
-        let now = self.clock.now();
-        let State { shares, congestion, running, .. } = &mut *self.state.lock();
-        shares.write_succeeded(now.since(sent), running);
-        congestion.write_succeeded(sent, now, *running.of(Class::Acquire));
-    }
-
-    /// Records a call that timed out, and was sent at `sent`.
-    pub(super) fn timed_out(&self, sent: Moment) {
-        let now = self.clock.now();
-        let State { congestion, running, .. } = &mut *self.state.lock();
-        congestion.timed_out(sent, now, *running.of(Class::Acquire));
+        let latency = self.clock.now().since(sent);
+        let State { shares, running, .. } = &mut *self.state.lock();
+        shares.write_succeeded(latency, running);
     }
 
     /// Records that a caller was cancelled after it had `waited` for a slot.
@@ -99,7 +87,8 @@ impl Slots {
 impl State {
     fn start_queued(&mut self, now: Moment) {
         for class in Class::BY_PRIORITY {
-            while self.has_free_slot(class, now) {
+            let has_queued_renewals = !self.queues.of(Class::Renewal).is_empty();
+            while self.shares.admits(class, &self.running, has_queued_renewals) {
                 let Some(start) = self.queues.of(class).pop(now) else { break };
                 let running = self.running.of(class);
                 // If the operation has just been cancelled, its `Slot` frees the slot again.
@@ -107,14 +96,6 @@ impl State {
                 *running = running.saturating_add(1);
             }
         }
-    }
-
-    fn has_free_slot(&mut self, class: Class, now: Moment) -> bool {
-        if class == Class::Acquire && *self.running.of(class) >= self.congestion.limit(now) {
-            return false;
-        }
-        let has_queued_renewals = !self.queues.of(Class::Renewal).is_empty();
-        self.shares.admits(class, &self.running, has_queued_renewals)
     }
 }
 

@@ -1,5 +1,8 @@
 //! Applies the [throttle](crate::backend::throttle) to the attempts on etcd and PostgreSQL.
 //!
+//! Stores have none. Their few slots also carry the polls and reads, so a lower limit fails calls
+//! after a stall or on a slower disk, which a client cannot tell from the load of other clients.
+//!
 //! Only replies adapt the window, because each backend has its own backoff for failures. The polls
 //! of a waiter are not throttled.
 

@@ -16,8 +16,7 @@ use crate::runtime::lookup_timer::LookupTimer;
 pub struct Profile {
     /// The store's name in errors, logs and metrics, such as its address.
     pub name: String,
-    /// How many acquisitions may call the store at once. Defaults to 8. The client uses fewer
-    /// while its writes keep coming close to their timeout.
+    /// How many acquisitions may call the store at once. Defaults to 8.
     ///
     /// Releases and background releases each have the same limit. Together with renewals, which go
     /// first, these make at most four times as many calls at once. Renewals whose replies are overdue

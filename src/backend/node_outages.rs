@@ -167,7 +167,7 @@ impl NodeOutages {
             let margin = self.describe_margin();
             match change {
                 OutageChange::Overdue => tracing::warn!(
-                    "{node} has not voted for longer than a restart takes ({state}); {margin}"
+                    "{node} has not voted reliably for longer than a restart takes ({state}); {margin}"
                 ),
                 OutageChange::OtherCause => {}
                 OutageChange::Recovered => tracing::info!("{node} is voting again; {margin}"),

@@ -260,7 +260,7 @@ fn tls_advice(cause: &str, uses_tls: bool) -> &'static str {
     } else if uses_tls && cause.contains("handshake eof") {
         "; perhaps the member does not speak TLS on this port"
     } else if uses_tls && REJECTIONS.iter().any(|text| cause.contains(text)) {
-        "; if the member requires a client certificate, set the TLS option client_certificate_files"
+        "; if the member requires a client certificate, set the TLS option client_certificate_files to one that it trusts"
     } else {
         ""
     }

@@ -246,12 +246,14 @@ fn syntax_error(expression: &str) -> ScheduleError {
 
 /// Returns the time zone that a word of an expression names, with or without a prefix such as `TZ=`.
 fn misplaced_zone(word: &str) -> Option<&str> {
+    const AREAS: [&str; 6] = ["Africa", "America", "Asia", "Australia", "Europe", "Pacific"];
+
     let name = word.rsplit('=').next()?;
-    // A misspelt zone counts too. In a field, a number follows the slash.
-    let has_city = name.split_once('/').is_some_and(|(area, city)| {
-        area.starts_with(char::is_alphabetic) && city.starts_with(char::is_alphabetic)
-    });
-    (has_city || parse_zone(name).is_ok()).then_some(name)
+    // A misspelt city counts too.
+    let has_area = name
+        .split_once('/')
+        .is_some_and(|(area, _city)| AREAS.iter().any(|known| known.eq_ignore_ascii_case(area)));
+    (has_area || parse_zone(name).is_ok()).then_some(name)
 }
 
 /// Finds the invalid field by parsing each one alone, because the parser does not report it.
@@ -295,6 +297,8 @@ mod tests {
     fn misplaced_zone_may_be_misspelt() {
         let error = ZonedCron::parse("0 6 * * * America/NewYork", "UTC").unwrap_err().to_string();
         assert!(error.contains("a time zone goes first"), "{error}");
+        let error = ZonedCron::parse("0 6 * * MON/WED/FRI", "UTC").unwrap_err();
+        assert_eq!(error.field(), "day of week");
     }
 
     #[test]

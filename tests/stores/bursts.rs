@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use quorumlock::RunError;
 use tokio::time::sleep;
 
 use crate::{
@@ -68,6 +69,8 @@ async fn free_permits_are_found_beside_busy_workers() {
             guard.release().await.ok();
         }
     }));
+    // Nested locks share the reserved turns with the searches.
+    let workers = locker.run("outer", async |_| Ok::<Vec<()>, RunError>(workers.await));
     let calls = async {
         sleep(SECS(2)).await;
         drop(locker.permit("semaphore", 8).await.unwrap());

@@ -99,17 +99,33 @@ async fn many_clients_recover_from_a_stall() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_for_the_same_set_share_their_tries() {
-    let (store, locker) = Limited::connect(SHAPE).await;
-    let names: Vec<_> = (0..64).map(|index| format!("r{index:02}")).collect();
-    let _first = locker.acquire(&names[0]).await.unwrap();
-    let before = store.model.state().calls;
+async fn sets_that_must_wait_do_not_flood_the_store() {
+    let (_store, locker) = Limited::connect(SHAPE).await;
+    let _second = locker.acquire("b").await.unwrap();
 
-    // The tries are wasted, because each call must wait for the first lock.
-    let calls = (0..100).map(|_| locker.acquire_all(&names));
-    assert!(timeout(SECS(1), join_all(calls)).await.is_err());
-    let calls = store.model.state().calls - before;
-    assert!(calls < 300, "{calls}");
+    // Each call gets its first lock. Its tries are wasted, because it must wait for the second.
+    let sets = join_all((0..40).map(|set| {
+        let rest = (0..62).map(move |index| format!("c{set}:{index}"));
+        locker.acquire_all([format!("a{set}"), "b".to_owned()].into_iter().chain(rest))
+    }));
+    let other = async {
+        sleep(MS(500)).await;
+        timeout(MS(500), locker.acquire("other")).await
+    };
+    tokio::select! {
+        _ = sets => panic!("the sets have ended"),
+        guard = other => drop(guard.unwrap().unwrap()),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn set_that_is_not_polled_does_not_delay_a_writer() {
+    let (_store, locker) = Limited::connect(SHAPE).await;
+    let mut set = Box::pin(locker.acquire_all((0..64).map(|index| index.to_string())));
+
+    // As in a buffered stream, the call is in the midst of its tries while the loop's body runs.
+    assert!(timeout(MS(20), &mut set).await.is_err());
+    drop(timeout(SECS(10), locker.write("free")).await.unwrap().unwrap());
 }
 
 #[tokio::test(start_paused = true)]

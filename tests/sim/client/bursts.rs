@@ -201,3 +201,24 @@ async fn read_of_a_free_lock_does_not_wait_for_a_slow_minority() {
     let (holder, took) = timed(locker.holder("r")).await;
     assert!(holder.unwrap().is_none() && took < MS(75), "{took:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn waiters_on_many_semaphores_do_not_delay_a_read() {
+    let cluster = new_cluster(1);
+    let (process, locker) = process_with(&cluster, new_fleet().max_in_flight(16)).await;
+    let (_, other) = process_with(&cluster, new_fleet()).await;
+    let names: Vec<_> = (0..100).map(|n| format!("s{n}")).collect();
+    let _held = join_all(names.iter().map(async |name| other.permit(name, 1).await.unwrap())).await;
+    set_round_trip(&cluster, &process, 100);
+
+    let waiters = join_all(names.iter().map(|name| locker.permit(name, 1)));
+    let read = async {
+        // The first search of each semaphore has ended by then.
+        sleep(MS(12_000)).await;
+        tokio::time::timeout(MS(500), locker.holder("other")).await
+    };
+    tokio::select! {
+        _ = waiters => panic!("the waits have ended"),
+        holder = read => assert_eq!(holder, Ok(Ok(None))),
+    }
+}

@@ -1,6 +1,7 @@
 //! Nodes that reply slowly remain usable.
 
-use tokio::time::sleep;
+use quorumlock::NodeState;
+use tokio::time::{sleep, timeout};
 
 use crate::{
     fixture::{connect, impatient, new_cluster, process, process_with, set_round_trip},
@@ -24,8 +25,15 @@ async fn slow_nodes_grant_a_waiting_acquire_and_other_errors_name_the_option() {
 async fn probes_do_not_keep_a_slow_node_unresponsive() {
     let cluster = new_cluster(1);
     let (process, locker) = process_with(&cluster, impatient()).await;
-    set_round_trip(&cluster, &process, 600);
-    assert!(!locker.acquire("r").await.unwrap().is_lost());
+    set_round_trip(&cluster, &process, 1_400);
+    locker.try_acquire("r").await.unwrap_err();
+
+    let votes_again = async {
+        while locker.nodes()[0].state != NodeState::Voting {
+            sleep(MS(50)).await;
+        }
+    };
+    timeout(MS(10_000), votes_again).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

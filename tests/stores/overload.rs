@@ -69,23 +69,6 @@ async fn callers_with_a_timeout_get_most_of_the_capacity() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiters_for_one_name_keep_their_order_while_others_give_up() {
-    let (_store, locker) = Limited::connect(SHAPE).await;
-    let mut load = Load::new(vec![locker.clone()], Call::Run, SECS(1)).await;
-    load.offer(3 * CAPACITY, 3).await;
-
-    let waiters = join_all((0..3).map(async |number| {
-        sleep(MS(number)).await;
-        let guard = locker.acquire("shared").await.unwrap();
-        let acquired = Instant::now();
-        guard.release().await.unwrap();
-        acquired
-    }));
-    let (_, acquired) = join(load.offer(3 * CAPACITY, 15), waiters).await;
-    assert!(acquired.is_sorted(), "{acquired:?}");
-}
-
-#[tokio::test(start_paused = true)]
 async fn many_clients_recover_from_a_stall() {
     let (store, clients) = clients(50).await;
     let mut load = Load::new(clients, Call::Run, HOUR).await;

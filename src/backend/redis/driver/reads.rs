@@ -6,10 +6,10 @@
 //! 2. Reads are never shared, so none precedes its call.
 //! 3. A read returns its share of the throttle by its deadline, even if the node is frozen.
 
-use std::{collections::VecDeque, future::pending, pin::pin, time::Duration};
+use std::{collections::VecDeque, future::pending, pin::pin, sync::Arc, time::Duration};
 
 use tokio::{
-    sync::oneshot,
+    sync::{OwnedSemaphorePermit, Semaphore, oneshot},
     time::{Instant, timeout_at},
 };
 
@@ -28,13 +28,26 @@ pub(crate) type Reading = Result<Option<(String, Duration)>, NodeFailure>;
 #[derive(Debug)]
 pub(super) struct Read {
     pub(super) key: Key,
-    pub(super) reply_to: oneshot::Sender<Reading>,
-    pub(super) share: Option<Share>,
+    reply_to: oneshot::Sender<Reading>,
+    share: Option<Share>,
     pub(super) deadline: Instant,
+    /// The read's place under the limit, from [`Reads::push`].
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Read {
+    pub(super) fn new(
+        key: Key,
+        reply_to: oneshot::Sender<Reading>,
+        share: Option<Share>,
+        deadline: Instant,
+    ) -> Self {
+        Self { key, reply_to, share, deadline, permit: None }
+    }
+
     pub(super) fn answer(self, reading: Reading) {
+        // The share lets the throttle admit another read, which must find room.
+        drop(self.permit);
         if let Some(mut share) = self.share {
             share.measure(reading.as_ref().err());
         }
@@ -61,7 +74,6 @@ pub(super) async fn await_reply<T>(reads: &mut [Read], reply: impl Future<Output
 pub(super) type Finish = oneshot::Sender<Vec<Read>>;
 
 struct Command {
-    keys: usize,
     overdue_from: Instant,
     finished: oneshot::Receiver<Vec<Read>>,
 }
@@ -73,25 +85,27 @@ pub(super) struct Reads {
     pub(super) urgent: Vec<Read>,
     /// The oldest command is first.
     in_flight: VecDeque<Command>,
-    keys_in_flight: usize,
+    permits: Arc<Semaphore>,
     max_keys: usize,
 }
 
 impl Reads {
     /// The throttle keeps a majority within `max_in_flight`. Only a slower node reaches twice that.
     pub(super) fn new(max_in_flight: usize) -> Self {
+        let max_keys = max_in_flight.max(MAX_BATCH).saturating_mul(2).min(Semaphore::MAX_PERMITS);
         Self {
             queued: VecDeque::new(),
             urgent: Vec::new(),
             in_flight: VecDeque::new(),
-            keys_in_flight: 0,
-            max_keys: max_in_flight.max(MAX_BATCH).saturating_mul(2),
+            permits: Arc::new(Semaphore::new(max_keys)),
+            max_keys,
         }
     }
 
     /// Queues a read for the next flush, or fails it at the limit.
-    pub(super) fn push(&mut self, read: Read) {
-        if self.keys_in_flight.saturating_add(self.queued.len()) < self.max_keys {
+    pub(super) fn push(&mut self, mut read: Read) {
+        read.permit = Arc::clone(&self.permits).try_acquire_owned().ok();
+        if read.permit.is_some() {
             self.queued.push_back(read);
         } else {
             read.answer(Err(NodeFailure::Overloaded { in_flight: self.max_keys }));
@@ -121,11 +135,10 @@ impl Reads {
         }
     }
 
-    /// Counts a command that is being sent.
-    pub(super) fn start(&mut self, keys: usize, overdue_from: Instant) -> Finish {
+    /// Tracks a command that is being sent.
+    pub(super) fn start(&mut self, overdue_from: Instant) -> Finish {
         let (finish, finished) = oneshot::channel();
-        self.in_flight.push_back(Command { keys, overdue_from, finished });
-        self.keys_in_flight = self.keys_in_flight.saturating_add(keys);
+        self.in_flight.push_back(Command { overdue_from, finished });
         finish
     }
 
@@ -138,9 +151,42 @@ impl Reads {
     pub(super) async fn finished(&mut self) -> Vec<Read> {
         let Some(oldest) = self.in_flight.front_mut() else { return pending().await };
         let to_repeat = (&mut oldest.finished).await.unwrap_or_default();
-
-        self.keys_in_flight = self.keys_in_flight.saturating_sub(oldest.keys);
         self.in_flight.pop_front();
         to_repeat
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Queues a read, and returns its receiver unless it was refused.
+    fn push(reads: &mut Reads) -> Option<oneshot::Receiver<Reading>> {
+        let (reply_to, mut reply) = oneshot::channel();
+        reads.push(Read::new(Key::new("r"), reply_to, None, Instant::now()));
+        reply.try_recv().is_err().then_some(reply)
+    }
+
+    // The worker can handle the replies in another order than their commands.
+    #[test]
+    fn read_counts_until_its_own_reply() {
+        let mut reads = Reads::new(MAX_BATCH);
+        let callers: Vec<_> = (0..2 * MAX_BATCH).map(|_| push(&mut reads).unwrap()).collect();
+        let (_older, _unfinished) = (reads.take_next(), reads.start(Instant::now()));
+        let (newer, finish) = (reads.take_next(), reads.start(Instant::now()));
+        drop(callers);
+        assert!(push(&mut reads).is_none());
+
+        for read in newer {
+            read.answer(Ok(None));
+        }
+        drop(finish);
+        let accepted = (0..2 * MAX_BATCH).filter_map(|_| push(&mut reads)).count();
+        assert_eq!(accepted, MAX_BATCH);
+    }
+
+    #[test]
+    fn any_limit_is_accepted() {
+        assert!(push(&mut Reads::new(usize::MAX)).is_some());
     }
 }

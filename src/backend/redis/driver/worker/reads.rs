@@ -52,7 +52,7 @@ impl<N: Node> Worker<N> {
         let Some(link) = self.connection.responsive_link() else { return };
 
         let reply = link.holder(&read.key);
-        let finish = self.reads.start(1, self.overdue_from(slice::from_ref(&read)));
+        let finish = self.reads.start(self.overdue_from(slice::from_ref(&read)));
         self.calls.run(async move {
             let reading = await_reply(slice::from_mut(&mut read), reply).await;
             read.answer(reading);
@@ -67,7 +67,7 @@ impl<N: Node> Worker<N> {
 
         let with_ttl = true;
         let reply = link.read_keys(reads.iter().map(|read| read.key.clone()).collect(), with_ttl);
-        let finish = self.reads.start(reads.len(), self.overdue_from(&reads));
+        let finish = self.reads.start(self.overdue_from(&reads));
         self.calls.run(async move {
             match await_reply(&mut reads, reply).await {
                 Ok(values) => {

@@ -110,6 +110,26 @@ async fn force_release_during_a_quarantine_is_not_undone() {
     assert!(guard.is_lost() && !cluster.keys(0).contains_key(KEY));
 }
 
+/// The holder cannot tell this from two plain restarts, so only the fence protects the resource.
+#[tokio::test(start_paused = true)]
+async fn data_loss_undoes_a_force_release_that_the_holder_has_not_noticed() {
+    let cluster = new_cluster(3);
+    let ((_, locker), (rival_process, rival)) =
+        (process_with(&cluster, patient()).await, process_with(&cluster, patient()).await);
+    let freed = locker.acquire_fenced("x").await.unwrap();
+    restart(&cluster, 0);
+    sleep(SECS(1)).await;
+    let holder = rival.holder("x").await.unwrap().unwrap();
+    rival.force_release("x", &holder).await.unwrap();
+    let successor = rival.try_acquire_fenced("x").await.unwrap();
+
+    rival_process.pause();
+    restart(&cluster, 1);
+    sleep(SECS(30)).await;
+    assert!(!freed.is_lost() && successor.is_lost());
+    assert!(freed.token() < successor.token());
+}
+
 #[tokio::test(start_paused = true)]
 async fn holder_does_not_reclaim_after_another_client_bootstrapped_the_server() {
     for pause in [SECS(0), SECS(4)] {

@@ -81,7 +81,7 @@ struct Command {
 /// A worker's reads.
 pub(super) struct Reads {
     queued: VecDeque<Read>,
-    /// The reads that must precede the unsent lock requests, whose limit also bounds them.
+    /// The reads that must precede the unsent lock requests.
     pub(super) urgent: Vec<Read>,
     /// The oldest command is first.
     in_flight: VecDeque<Command>,

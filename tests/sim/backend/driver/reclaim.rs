@@ -114,8 +114,8 @@ async fn force_release_during_a_quarantine_is_not_undone() {
 #[tokio::test(start_paused = true)]
 async fn data_loss_undoes_a_force_release_that_the_holder_has_not_noticed() {
     let cluster = new_cluster(3);
-    let ((_, locker), (rival_process, rival)) =
-        (process_with(&cluster, patient()).await, process_with(&cluster, patient()).await);
+    let (_, locker) = process_with(&cluster, patient()).await;
+    let (_, rival) = process_with(&cluster, patient()).await;
     let freed = locker.acquire_fenced("x").await.unwrap();
     restart(&cluster, 0);
     sleep(SECS(1)).await;
@@ -123,7 +123,6 @@ async fn data_loss_undoes_a_force_release_that_the_holder_has_not_noticed() {
     rival.force_release("x", &holder).await.unwrap();
     let successor = rival.try_acquire_fenced("x").await.unwrap();
 
-    rival_process.pause();
     restart(&cluster, 1);
     sleep(SECS(30)).await;
     assert!(!freed.is_lost() && successor.is_lost());

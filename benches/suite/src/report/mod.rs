@@ -113,12 +113,21 @@ fn method(data: &Dataset, runs: &[Run]) -> String {
         write!(text, " The largest error of a calibrated round trip was {error:.1}%.").ok();
     }
 
-    let usual = &runs[0].environment;
-    let others: Vec<_> = first_runs.values().filter(|run| run.environment != *usual).collect();
-    let which = if others.is_empty() { "All" } else { "Unless stated below, the" };
-    write!(text, "\n\n{which} scenarios ran on a {usual}").ok();
-    for run in others {
-        write!(text, "\n\n`{}` ran on a {}", run.scenario, run.environment).ok();
+    text + "\n\n" + &environments(&first_runs)
+}
+
+/// Describes each environment once, with the scenarios that ran in it.
+fn environments(runs: &BTreeMap<&str, &Run>) -> String {
+    let mut groups: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for (scenario, run) in runs {
+        groups.entry(&run.environment).or_default().push(format!("`{scenario}`"));
     }
-    text
+
+    let mut paragraphs = Vec::new();
+    for (environment, scenarios) in &groups {
+        let which =
+            if groups.len() == 1 { "All scenarios".to_owned() } else { scenarios.join(", ") };
+        paragraphs.push(format!("{which} ran on a {environment}"));
+    }
+    paragraphs.join("\n\n")
 }

@@ -52,7 +52,7 @@ pub(crate) fn render(totals: &BTreeMap<String, Total>, findings: &str) -> String
 <!-- Generated as \"Releasing\" in CONTRIBUTING.md describes. Edit tests/chaos/page.rs instead. -->
 
 The fault search kills, pauses and partitions servers and clients while they contend for locks, and then checks their history against the [guarantees](guarantees.md).
-The latest searches ran {schedules} *schedules*, of which {real} used real servers, and found {violations}. [Findings](#findings) gives the cause of every known violation that can still occur.
+The published searches ran {schedules} *schedules*, of which {real} used real servers, and found {violations}. [Findings](#findings) gives the cause of every known violation that can still occur.
 That count omits what the manual allows during a fault. Besides [second holders](#faults-that-gave-two-holders), the checker excused {excused} on real servers.
 A search cannot prove that no bug remains, and this one covers no hosted service, so [verify your own deployment](operations.md#verifying-a-deployment).
 

@@ -30,7 +30,7 @@ const HEAD: &str = "\
 A *pair* is one acquisition and release, with one `.await` in between. Unless stated, quorumlock's pair is `run`, which is fenced and renewed, with a new name each time.
 `acquire` stands for the unfenced `acquire` and `release` on a reused name, and rslock for its `acquire` and `release`, which issue no token.
 
-Clients and servers share [one machine](#method), so ratios are more meaningful than absolute figures. A column headed *× name* divides quorumlock's result by that alternative's.
+Clients and servers share [a machine](#method), so ratios are more meaningful than absolute figures. A column headed *× name* divides quorumlock's result by that alternative's.
 Figures are medians. Ratios and the first table add the range over all rounds, and show only that range if it is more than twofold.";
 
 /// Returns every table that was measured, including those that the page omits.

@@ -136,10 +136,27 @@ tests:
       - series: quorumlock_node{instance="a", node="r3:6379", state="voting"}
         values: 1x30
     alert_rule_test:
-      - {eval_time: 9m, alertname: LockNodeNotVoting, exp_alerts: []}
-      - eval_time: 11m
+      - {eval_time: 7m, alertname: LockNodeNotVoting, exp_alerts: []}
+      - {eval_time: 11m, alertname: LockNodeNotVoting, exp_alerts: []}
+      - eval_time: 12m
         alertname: LockNodeNotVoting
         exp_alerts:
           - exp_labels: {node: "r1:6379"}
-            exp_annotations: {summary: "r1:6379 has not voted for 5 minutes"}
-      - {eval_time: 14m, alertname: LockNodeNotVoting, exp_alerts: []}
+            exp_annotations: {summary: "r1:6379 has not voted reliably for 5 minutes"}
+      - {eval_time: 15m, alertname: LockNodeNotVoting, exp_alerts: []}
+
+  - name: node that is always too slow fires, and a rolling restart does not
+    interval: 15s
+    input_series:
+      - series: quorumlock_node{instance="a", node="r1:6379", state="unresponsive"}
+        values: 1 0x2 1 0x4 1 0 1 0x3 1 0x5 1 0x2 1 0x3 1 0x2 1 0x4 1
+      - series: quorumlock_node{instance="a", node="r2:6379", state="quarantined"}
+        values: 1x4 0x40
+      - series: quorumlock_node{instance="a", node="r3:6379", state="quarantined"}
+        values: 0x12 1x4 0x30
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: LockNodeNotVoting
+        exp_alerts:
+          - exp_labels: {node: "r1:6379"}
+            exp_annotations: {summary: "r1:6379 has not voted reliably for 5 minutes"}

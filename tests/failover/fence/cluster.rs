@@ -7,6 +7,7 @@ use quorumlock::{
     fenced::redis::{Fence, FencedScript},
     fred::prelude::{Builder, ClientLike, Config},
 };
+use tokio::time::timeout;
 
 use super::{
     TOKEN, Workload, fail_over_by_hand, lose_master, lose_reply, workload::accounts, write_error,
@@ -311,4 +312,37 @@ async fn calls_follow_the_slots_of_a_master_that_is_removed() {
     for name in unused {
         Fence::of(name).claim(&redis, TOKEN).await.unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn client_whose_calls_are_cancelled_leaves_a_silent_former_master() {
+    let args = ["--cluster-require-full-coverage", "no"];
+    let cluster = Cluster::form((0..3).map(|_| Cluster::node(&args)).collect(), 3);
+    let redis = FenceConnection::new(&cluster.url()).unwrap().timeout(MS(4_000));
+    let claim_until_accepted = async |name: &str| {
+        let fence = Fence::of(name);
+        while !matches!(timeout(MS(500), fence.claim(&redis, TOKEN)).await, Ok(Ok(_))) {}
+    };
+    let names: Vec<String> = (0..30).map(|number| number.to_string()).collect();
+    for name in &names {
+        claim_until_accepted(name).await;
+    }
+    let mut servers: Vec<&Server> = cluster.servers().iter().collect();
+    servers.sort_by_key(|server| server.info("errorstats").contains_key("errorstat_MOVED"));
+    let [leaving, target, _first] = servers[..] else { unreachable!() };
+
+    let keys = leaving.keys();
+    let is_leaving = |name: &&String| keys.iter().any(|key| key == Fence::of(name).key());
+    let moved: Vec<&String> = names.iter().filter(is_leaving).collect();
+    leaving.ok(&["FLUSHALL"]);
+    target.command(&["CLUSTER", "BUMPEPOCH"]);
+    for name in &moved {
+        move_slot(&cluster, name, target);
+    }
+    claim_until_accepted(moved[0]).await;
+
+    // An unused link is only replaced after a minute.
+    leaving.freeze();
+    timeout(MS(30_000), claim_until_accepted(moved[1])).await.unwrap();
 }

@@ -15,6 +15,16 @@ pub(crate) fn check(identity: &str) -> Result<(), OptionsError> {
     Err(OptionsError::Identity { identity: identity.to_owned(), max: MAX })
 }
 
+/// Turns any text into an identity that passes [`check`], unless it is empty.
+pub(crate) fn sanitize(text: &str) -> String {
+    let mut identity: String =
+        text.chars().take(MAX).map(|c| if is_part(c) { c } else { '_' }).collect();
+    while identity.len() > MAX {
+        identity.pop();
+    }
+    identity
+}
+
 fn is_part(c: char) -> bool {
     !c.is_whitespace() && !c.is_control()
 }
@@ -47,6 +57,12 @@ mod tests {
         let pod = "p".repeat(64);
         assert_eq!(compose(&pod, 1), format!("{pod}:1"));
         assert_eq!(check(&compose(&"ä ".repeat(255), u32::MAX)), Ok(()));
+    }
+
+    #[test]
+    fn long_text_is_cut_at_a_character_boundary() {
+        assert_eq!(sanitize(&"€".repeat(100)), "€".repeat(42));
+        assert_eq!(sanitize(&"\u{a0}".repeat(200)), "_".repeat(128));
     }
 
     #[test]

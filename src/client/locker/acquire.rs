@@ -262,7 +262,7 @@ impl Locker {
             // Boxed to keep the futures of other acquisitions small.
             return Box::pin(self.acquire_with_reserve(name, params)).await;
         }
-        let acquire = self.backend.acquire(name, self.identity()?, params, G::IS_FENCED);
+        let acquire = self.backend.acquire(name, self.identity(), params, G::IS_FENCED);
         self.guarded(name, IfHeld::of(params), acquire).await
     }
 
@@ -319,8 +319,6 @@ impl Locker {
     }
 
     pub(in crate::client) fn default_params(&self) -> Result<LockParams, OptionsError> {
-        // A recipe that retries its acquisitions must report an invalid identity before it starts.
-        self.identity()?;
         self.context.params(&LockOptions::new())
     }
 

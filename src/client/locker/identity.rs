@@ -3,11 +3,7 @@
 use std::sync::Arc;
 
 use super::Locker;
-use crate::types::{OptionsError, identity};
-
-/// How many identities search one semaphore at a time. Each needs a dispatcher of
-/// its own, because a request stores the identity before it is known which caller gets the permit.
-pub(super) const MAX_PERMIT_WAITERS: usize = 8;
+use crate::types::identity;
 
 impl Locker {
     /// Returns a handle to the same client whose locks store `identity` instead of the
@@ -17,21 +13,23 @@ impl Locker {
     /// errors of other callers show it. The handle is cheap to create, works with every recipe, and
     /// keeps the options of `self`.
     ///
-    /// The identity must be 1 to 128 bytes long and contain no whitespace or control characters.
-    /// Otherwise, each acquisition fails with [`OptionsError::Identity`].
+    /// Any text is accepted. The stored form has `_` in place of each whitespace or control
+    /// character, and is cut to 128 bytes. An empty text selects the client's identity.
     ///
     /// An identity is only a label. Callers with the same one still exclude each other, and it
     /// cannot change while the lock is held. It replaces the hostname, so include that if operators
-    /// need it: `quorumlock revoke --holder` matches only the whole identity.
+    /// need it: `quorumlock revoke --holder` matches only the whole identity, in its stored form.
     ///
     /// - [`resume`](Self::resume) and [`downgrade`](Self::downgrade) store the identity of the handle
     ///   that calls them. A detached lock has none.
     /// - With [raw keys](crate::LockerBuilder::raw_lock_keys), the identity is part of the key's value.
     /// - A scheduled job records it as the host of its run.
-    /// - On a semaphore, eight identities of a client compete like separate clients, and the others
-    ///   wait behind them in arrival order. They therefore get about eight permits per round trip.
+    /// - On a semaphore, up to 100 identities of a client compete like separate clients, and the
+    ///   others wait behind them in arrival order. Use few identities on a saturated semaphore: each
+    ///   sends its own requests, and other clients can starve those that wait behind.
     ///   A call that does not wait, or no longer does, searches at once.
-    /// - On Redis, only requests whose identities have equal lengths share a batch.
+    /// - On Redis, only requests whose identities have equal lengths share a batch. Mixed lengths
+    ///   almost end batching, so a busy client should pad its IDs to one length.
     ///
     /// # Examples
     ///
@@ -49,15 +47,13 @@ impl Locker {
     /// ```
     #[must_use]
     pub fn with_identity(&self, identity: impl Into<String>) -> Self {
-        let identity = identity.into();
-        let identity = match identity::check(&identity) {
-            Ok(()) => Ok(identity.into()),
-            Err(error) => Err(Arc::new(error)),
-        };
-        Self { identity, has_own_identity: true, ..self.clone() }
+        let identity = identity::sanitize(&identity.into());
+        let own_identity = if identity.is_empty() { None } else { Some(identity.into()) };
+        Self { own_identity, ..self.clone() }
     }
 
-    pub(in crate::client) fn identity(&self) -> Result<&Arc<str>, OptionsError> {
-        self.identity.as_ref().map_err(|error| OptionsError::clone(error))
+    /// The identity that this handle stores with its locks.
+    pub(in crate::client) fn identity(&self) -> &Arc<str> {
+        self.own_identity.as_ref().unwrap_or(&self.client_identity)
     }
 }

@@ -32,7 +32,7 @@ use crate::{
         metrics,
     },
     runtime::{Clock, Environment, RandomSource, is_in_runtime},
-    types::{AcquireError, Defaults, OptionsError, holder::WATCH_INTERVAL},
+    types::{AcquireError, Defaults, holder::WATCH_INTERVAL},
 };
 
 /// How often each replica reads a job's records.
@@ -119,8 +119,10 @@ pub struct Locker {
     pub(super) background: Arc<Background>,
     pub(in crate::client) context: Arc<GuardContext>,
     pub(super) semaphores: Arc<Queues>,
-    /// Set in the handles of [`with_identity`](Self::with_identity), whose callers take turns on each semaphore.
-    pub(super) has_own_identity: bool,
+    /// Set in the handles of [`with_identity`](Self::with_identity).
+    pub(super) own_identity: Option<Arc<str>>,
+    /// Limits how many such identities search one semaphore. Each needs its own dispatcher, because
+    /// a request stores the identity before it is known which caller gets the permit.
     pub(super) identity_turns: Arc<LocalQueues>,
     /// Limits the attempts of all writers that are draining their readers.
     pub(super) fan_out: Arc<Semaphore>,
@@ -137,8 +139,7 @@ pub struct Locker {
     pub(super) max_hold_warning: Arc<Once>,
     pub(super) clock: Clock,
     pub(in crate::client) random: RandomSource,
-    /// Stored with this handle's locks. An invalid one fails each acquisition.
-    identity: Result<Arc<str>, Arc<OptionsError>>,
+    client_identity: Arc<str>,
 }
 
 // A panic in the caller cannot leave the backend half-updated.
@@ -180,13 +181,13 @@ impl Locker {
             background,
             context: Arc::new(GuardContext::new(defaults, losses)),
             semaphores: Arc::default(),
-            has_own_identity: false,
-            identity_turns: Arc::new(LocalQueues::new(identity::MAX_PERMIT_WAITERS)),
+            own_identity: None,
+            identity_turns: Arc::new(LocalQueues::of_waiters()),
             startup: Arc::new(startup),
             max_hold_warning: Arc::new(Once::new()),
             clock,
             random,
-            identity: Ok(identity.into()),
+            client_identity: identity.into(),
         }
     }
 }

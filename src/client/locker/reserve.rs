@@ -49,7 +49,7 @@ impl Locker {
         let waited = |error: AcquireError| error.waited(self.clock.now().since(called));
 
         let backend = self.backend_for(name);
-        let identity = self.identity()?;
+        let identity = self.identity();
         let mut polls = 0_u32;
         loop {
             // 1. Wait like any other call, until only the reserve has room.

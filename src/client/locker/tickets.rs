@@ -136,7 +136,7 @@ impl Locker {
             // the ticket for that long.
             let left_ms = ticket.expires_ms.saturating_sub(self.unix_ms(&ticket.name));
             let left = Duration::from_millis(left_ms).min(MAX_KEEP_FOR);
-            let identity = self.identity().map_err(AcquireError::from)?;
+            let identity = self.identity();
             let error = match self.backend.resume(ticket, owner, identity, left, params).await {
                 Err(ResumeError::Acquire(error)) => error,
                 result => return result,

@@ -182,7 +182,7 @@ impl Locker {
         check_stem(name, format!("#read#{READ_SLOTS}").len())?;
         // The caller has already waited for headroom at the gate, and blocks others while it holds that.
         let params = LockParams { ignores_load: true, ..self.default_params()? };
-        Slots::new(&format!("{name}#read"), READ_SLOTS, self.identity()?, params)
+        Slots::new(&format!("{name}#read"), READ_SLOTS, self.identity(), params)
     }
 
     /// Acquires the gate and runs `step` under it: a reader takes a slot, and a writer drains the
@@ -268,7 +268,7 @@ impl Locker {
     }
 
     async fn take_gate<G: Guard>(&self, gate: &str, params: LockParams) -> Result<G, AcquireError> {
-        let acquire = self.backend.acquire(gate, self.identity()?, &params, G::IS_FENCED);
+        let acquire = self.backend.acquire(gate, self.identity(), &params, G::IS_FENCED);
         self.guarded(gate, IfHeld::of(&params), acquire).await
     }
 

@@ -68,7 +68,7 @@ impl Locker {
     /// ```
     pub async fn permit(&self, name: &str, permits: usize) -> Result<LockGuard, AcquireError> {
         let params = self.default_params()?;
-        let slots = Slots::new(name, permits, self.identity()?, params)?;
+        let slots = Slots::new(name, permits, self.identity(), params)?;
         self.take_permit(&slots, params.wait).boxed().await
     }
 
@@ -85,7 +85,7 @@ impl Locker {
     ///
     /// See [`permit`](Self::permit).
     pub async fn try_permit(&self, name: &str, permits: usize) -> Result<LockGuard, AcquireError> {
-        let slots = Slots::new(name, permits, self.identity()?, self.default_params()?)?;
+        let slots = Slots::new(name, permits, self.identity(), self.default_params()?)?;
         self.take_permit(&slots, Duration::ZERO).boxed().await
     }
 

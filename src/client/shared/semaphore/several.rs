@@ -59,7 +59,7 @@ impl Locker {
     ) -> Result<AllGuard, AcquireError> {
         // The caller has already waited for headroom at the gate, and blocks others while it holds that.
         let params = LockParams { ignores_load: true, ..self.default_params()? };
-        let slots = Slots::new(name, permits, self.identity()?, params)?;
+        let slots = Slots::new(name, permits, self.identity(), params)?;
         check_count("the number of requested permits", wanted, permits)?;
         let locker = self.acquiring("permits of", name).provisional();
         locker.collect_permits(&slots, wanted).boxed().await
@@ -81,7 +81,7 @@ impl Locker {
         loop {
             // 1. Acquire the gate.
             let gate_params = LockParams { wait: left(), ..params };
-            let acquire = self.backend.acquire(&gate_name, self.identity()?, &gate_params, false);
+            let acquire = self.backend.acquire(&gate_name, self.identity(), &gate_params, false);
             let gate: LockGuard = self
                 .guarded(&gate_name, IfHeld::of(&gate_params), acquire)
                 .await

@@ -1,14 +1,12 @@
 //! The identities of single calls, on the paths that the conformance cases cannot reach.
 
-use std::{convert::Infallible, future::pending, sync::Mutex};
-
 use futures::{FutureExt, future::join_all};
-use quorumlock::{LockOptions, Once, Schedule};
+use quorumlock::{LockOptions, Locker, Once};
 use tokio::time::{sleep, timeout};
 
 use crate::{
     fixture::{
-        DONE, backends, left_behind, new_cluster, once, one_client, process, recorded_on,
+        DONE, backends, connect, left_behind, new_cluster, once, one_client, process, recorded_on,
         set_round_trip, two_clients, until_clean,
     },
     support::timing::{HOUR, MS, SECS},
@@ -83,50 +81,57 @@ async fn contention_error_names_the_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn invalid_identity_fails_every_recipe_at_once() {
+async fn any_text_is_stored_as_one_word() {
     for locker in backends().await {
-        let ticket = locker.acquire("t").await.unwrap().detach(HOUR).await.unwrap();
-        let bad = locker.with_identity("detached lock");
-        let job = async |_: &_, _| Ok::<_, Infallible>(());
-        let calls = async {
-            [
-                bad.acquire("x").await.unwrap_err().to_string(),
-                bad.try_acquire("x").await.unwrap_err().to_string(),
-                bad.acquire_all(["x", "y"]).await.unwrap_err().to_string(),
-                bad.permit("x", 2).await.unwrap_err().to_string(),
-                bad.read("x").await.unwrap_err().to_string(),
-                bad.write("x").await.unwrap_err().to_string(),
-                bad.resume(&ticket).await.unwrap_err().to_string(),
-                bad.campaign("x").unwrap_err().to_string(),
-                bad.lead_with("x", async |_| pending::<()>().await).await.unwrap_err().to_string(),
-                bad.schedule("x", Schedule::every(HOUR), job).await.unwrap_err().to_string(),
-            ]
+        let stored = async |handle: Locker| {
+            let guard = handle.acquire("x").await.unwrap();
+            let holder = locker.holder("x").await.unwrap().unwrap();
+            guard.release().await.unwrap();
+            holder.identity().to_owned()
         };
-        for error in timeout(MS(1), Box::pin(calls)).await.unwrap() {
-            assert!(error.contains(r#"the identity "detached lock" must be"#), "{error}");
-        }
-        drop(bad.with_identity("good").resume(&ticket).await.unwrap());
+
+        assert_eq!(stored(locker.with_identity("detached lock")).await, "detached_lock");
+        assert_eq!(stored(locker.with_identity("POST /a\r\n\0")).await, "POST_/a___");
+        assert_eq!(stored(locker.with_identity("ä".repeat(500))).await, "ä".repeat(64));
+
+        let emptied = locker.with_identity("request-1").with_identity("");
+        assert_eq!(stored(emptied).await, stored(locker.clone()).await);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn many_identities_take_turns_on_a_semaphore() {
     let (cluster, locker) = one_client(1).await;
-    let (before, order) = (cluster.operations(), Mutex::new(Vec::new()));
-    let calls = (0..100_usize).map(async |number| {
-        let caller = locker.with_identity(format!("request-{number:03}"));
-        let permit = caller.permit("pool", 10).await.unwrap();
-        order.lock().unwrap().push(number);
-        sleep(MS(500)).await;
-        permit.release().await.unwrap();
+    let _only = connect(&cluster).await.permit("pool", 1).await.unwrap();
+    let calls = (0..300).map(async |number| {
+        locker.with_identity(format!("request-{number:03}")).permit("pool", 1).await
     });
+    let mut calls = Box::pin(join_all(calls));
 
-    // Ten at a time need 5 s.
-    timeout(SECS(7), join_all(calls)).await.unwrap();
-    let order = order.into_inner().unwrap();
-    assert!(order.iter().enumerate().all(|(place, number)| *number < place + 8), "{order:?}");
-    let operations = cluster.operations() - before;
-    assert!(operations < 2_500, "{operations}");
+    timeout(SECS(2), &mut calls).await.unwrap_err();
+    let [(_, holder)] = &locker.holders().await.unwrap()[..] else { panic!("one permit is held") };
+    assert_eq!(holder.waiters(), Some(100));
+}
+
+#[tokio::test(start_paused = true)]
+async fn identity_per_request_gets_permits_beside_a_busy_client() {
+    let (_cluster, locker, busy) = two_clients(1).await;
+    let workers = join_all((0..200).map(async |_| {
+        loop {
+            let _permit = busy.permit("pool", 30).await.unwrap();
+            sleep(SECS(1)).await;
+        }
+    }));
+    let requests = join_all((0..60).map(async |number| {
+        sleep(SECS(2) + SECS(number) / 12).await;
+        let options = LockOptions::new().wait_timeout(SECS(5));
+        let caller = locker.with_identity(format!("request-{number:02}")).with_options(options);
+        caller.permit("pool", 30).await.is_ok()
+    }));
+    tokio::select! {
+        _ = workers => unreachable!(),
+        served = requests => assert_eq!(served, [true; 60]),
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -138,21 +143,21 @@ async fn idle_or_blocked_identities_do_not_delay_a_free_permit() {
     };
 
     // Half of these calls find no free permit, and none is polled again.
-    let mut calls: Vec<_> = (0..20).map(|n| Box::pin(permit(n, [1, 100][n % 2]))).collect();
+    let mut calls: Vec<_> = (0..240).map(|n| Box::pin(permit(n, [1, 200][n % 2]))).collect();
     for call in &mut calls {
         assert!(call.now_or_never().is_none());
     }
-    drop(timeout(SECS(1), permit(20, 100)).await.unwrap().unwrap());
+    drop(timeout(SECS(1), permit(240, 200)).await.unwrap().unwrap());
 }
 
 #[tokio::test(start_paused = true)]
 async fn busy_identities_do_not_starve_another() {
     let (_cluster, locker) = one_client(1).await;
-    let workers = join_all((0..24).map(async |worker| {
-        let tenant = locker.with_identity(format!("tenant-{}", worker % 8));
+    let workers = join_all((0..300).map(async |worker| {
+        let tenant = locker.with_identity(format!("tenant-{}", worker % 100));
         loop {
             let _permit = tenant.permit("pool", 2).await.unwrap();
-            sleep(MS(100)).await;
+            sleep(MS(20)).await;
         }
     }));
     let latecomer = async {

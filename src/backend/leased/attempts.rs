@@ -14,10 +14,9 @@ use crate::{
     types::{Key, LockParams, NodeFailure, options::Precedence},
 };
 
-/// A commit can take many times as long as the fastest reply, so a shorter delay shows no overload.
-const MIN_DELAY: Duration = Duration::from_millis(400);
-/// Twice this is still within the request timeout of 3 s, which costs a connection.
-const MAX_DELAY: Duration = Duration::from_secs(1);
+/// A reply is late just before the request timeout of 3 s, or sooner if callers give up. A slow disk
+/// causes shorter delays, and fewer calls would not shorten those, because commits share a flush.
+const LATE_AFTER: Duration = Duration::from_millis(2_500);
 /// With fewer initial attempts, a silent server would keep a small burst waiting for two timeouts.
 const INITIAL: usize = 32;
 /// Allows 512 attempts, which is more than any of these backends runs at once.
@@ -32,8 +31,8 @@ impl Attempts {
         let limits = Limits {
             initial: INITIAL,
             ceiling: CEILING,
-            min_delay: MIN_DELAY,
-            max_delay: MAX_DELAY,
+            min_delay: LATE_AFTER,
+            max_delay: LATE_AFTER,
         };
         Self(Throttle::start(1, limits, Box::new(|| false), environment))
     }
@@ -61,5 +60,45 @@ impl Attempts {
             Some(slot) => Ok(Some(slot.share(0))),
             None => Err(self.0.refusal()),
         }
+    }
+}
+
+#[cfg(all(test, feature = "sim"))]
+mod tests {
+    use futures::future::join_all;
+    use tokio::{
+        runtime::Handle,
+        time::{Instant, sleep},
+    };
+
+    use super::*;
+    use crate::{LockOptions, sim::SimCluster, types::Defaults};
+
+    const MS: fn(u64) -> Duration = Duration::from_millis;
+
+    /// Returns the longest wait for a turn among 20 calls per second, once the replies have slowed
+    /// from 1 ms to the `latency` of each call's number.
+    async fn longest_wait(latency: fn(u64) -> Duration) -> Duration {
+        let environment = SimCluster::with_seed(1, 0).client().environment(Handle::current());
+        let attempts = Attempts::start(&environment);
+        let params = Defaults::default().params(LockOptions::new()).unwrap();
+        let call = async |number: u64| {
+            sleep(MS(50 * number)).await;
+            let called = Instant::now();
+            let share = attempts.admit(&number.to_string(), &params, Duration::ZERO).await;
+            let waited = called.elapsed();
+
+            sleep(if number < 20 { MS(1) } else { latency(number) }).await;
+            share.unwrap().unwrap().answered();
+            waited
+        };
+        join_all((0..400).map(call)).await.into_iter().max().unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_commits_do_not_slow_the_client_down() {
+        // Each reply waits for the current flush and for its own.
+        let waited = longest_wait(|number| MS(800 + number * 137 % 800)).await;
+        assert!(waited < MS(500), "{waited:?}");
     }
 }

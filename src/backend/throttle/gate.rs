@@ -56,8 +56,7 @@ impl Kind {
     /// The kind of an acquisition's attempts.
     pub(crate) fn of(params: &LockParams) -> Self {
         // Only a caller that has a lock, or a share of the reserve, ignores the load of renewals.
-        let has_lock = params.ignores_load;
-        match (params.wait.is_zero(), has_lock) {
+        match (params.wait.is_zero(), params.ignores_load) {
             (true, true) => Self::Step,
             (true, false) => Self::Lookup,
             (false, true) => Self::Urgent,

@@ -33,6 +33,8 @@ use crate::{
 
 /// How often queued callers are checked for the end of a pause or an outage.
 const TICK: Duration = Duration::from_millis(10);
+/// How long the evidence of an overload, or of spare capacity, counts. This is twice the longest pause.
+const REMEMBER_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy)]
 pub(crate) struct Limits {
@@ -300,7 +302,8 @@ impl Share {
 
     pub(crate) fn timed_out(&mut self) {
         let Some(path) = self.flight.shared.paths.get(self.node) else { return };
-        self.sample = path.lock().timed_out(self.flight.sent.elapsed(), self.flight.max_delay);
+        self.sample =
+            path.lock().timed_out(self.flight.sent, Instant::now(), self.flight.max_delay);
     }
 
     /// Records that the caller has given up, and that its request was therefore cancelled.

@@ -1,22 +1,28 @@
 //! Decides whether a node's reply was delayed by a queue. As in `CoDel`, the fastest reply shows the
 //! round trip, and a delay beyond a target shows a queue.
 //!
-//! Three other causes of delay must not slow the client down:
+//! Four other causes of delay must not slow the client down:
 //!
+//! - **A slower link or server.** While no delay is [severe](SEVERE_DELAY), only the part beyond the
+//!   [usual delay](UsualDelay) counts. A queue keeps growing, and soon causes a severe one.
 //! - **Jitter.** The target grows with each delay that did no harm, and halves with each that did.
 //! - **Distance**, as after a failover. The latency then stays the same although the client slows
 //!   down, whereas a queue drains.
 //! - **One slow lock**, on a server that runs requests concurrently. Later requests then overtake it.
 //!
-//! The first two count in *rounds*. A round begins with the first reply to a request of the previous one.
+//! The first three count in *rounds*. A round begins with the first reply to a request of the previous one.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::REMEMBER_FOR;
+
 /// The least delay that can show an overload. Shorter ones also occur on an idle system, and twice this
 /// is still within the default node timeout of 200 ms.
 pub(crate) const MIN_DELAY: Duration = Duration::from_millis(80);
+/// The default node timeout of a quorum. Calls of four such round trips still end within a second.
+const SEVERE_DELAY: Duration = Duration::from_millis(200);
 /// The same latency in this many late rounds shows a longer round trip. The window has at least halved
 /// by then.
 const STEADY_ROUNDS: u32 = 3;
@@ -43,6 +49,33 @@ impl Sample {
     }
 }
 
+/// Follows the delay of the latest rounds.
+#[derive(Debug, Default)]
+struct UsualDelay {
+    average: Duration,
+    severe_at: Option<Instant>,
+}
+
+impl UsualDelay {
+    fn note_if_severe(&mut self, delay: Duration, now: Instant) {
+        if delay >= SEVERE_DELAY {
+            self.severe_at = Some(now);
+        }
+    }
+
+    fn add_round(&mut self, delay: Duration) {
+        self.average = self.average.saturating_add(delay.min(SEVERE_DELAY)).div_f64(2.0);
+    }
+
+    /// Returns the load that `delay` shows beyond the usual one, or `None` after a severe delay.
+    fn load(&self, delay: Duration, now: Instant) -> Option<f64> {
+        if self.severe_at.is_some_and(|at| now.duration_since(at) < REMEMBER_FOR) {
+            return None;
+        }
+        Some(delay.saturating_sub(self.average).div_duration_f64(MIN_DELAY))
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Path {
     min_target: Duration,
@@ -51,6 +84,7 @@ pub(super) struct Path {
     longer: Option<Duration>,
     /// What the target has gained from jitter.
     slack: Duration,
+    usual: UsualDelay,
     /// When the newest request with a prompt reply was sent.
     prompt_sent: Option<Instant>,
     round_began: Option<Instant>,
@@ -72,11 +106,18 @@ impl Path {
         self.fastest = Some(fastest);
         self.longer.take_if(|longer| latency < longer.mul_f64(DISPROOF));
 
-        let sample = self.sample(latency, fastest, max_delay);
-        if !sample.is_late() {
+        let mut sample = self.sample(latency, fastest, max_delay);
+        let delay = latency.saturating_sub(sample.round_trip);
+        let exceeds_target = sample.is_late();
+        self.usual.note_if_severe(delay, now);
+        if let Some(load) = self.usual.load(delay, now) {
+            sample.load = sample.load.min(load);
+        }
+
+        if !exceeds_target {
             self.prompt_sent = self.prompt_sent.max(Some(sent));
         } else if self.prompt_sent > Some(sent) {
-            return Sample { load: 1.0, ..sample };
+            return Sample { load: sample.load.min(1.0), ..sample };
         }
 
         let begins_round = self.round_began <= Some(sent);
@@ -84,8 +125,9 @@ impl Path {
             return sample;
         }
         self.round_began = Some(now);
-        self.adapt_slack(latency.saturating_sub(sample.round_trip), max_delay);
-        self.count_round(latency, sample.is_late());
+        self.usual.add_round(delay);
+        self.adapt_slack(delay, max_delay);
+        self.count_round(latency, exceeds_target);
         if self.steady_rounds < STEADY_ROUNDS && self.late_rounds < LATE_ROUNDS {
             return sample;
         }
@@ -96,7 +138,15 @@ impl Path {
     }
 
     /// Returns `None` if the request has timed out before it was late, as on a distant node.
-    pub(super) fn timed_out(&self, waited: Duration, max_delay: Duration) -> Option<Sample> {
+    pub(super) fn timed_out(
+        &mut self,
+        sent: Instant,
+        now: Instant,
+        max_delay: Duration,
+    ) -> Option<Sample> {
+        let waited = now.duration_since(sent);
+        // The reply would have taken longer still.
+        self.usual.note_if_severe(waited, now);
         let sample = self.sample(waited, self.fastest?, max_delay);
         sample.is_late().then_some(sample)
     }

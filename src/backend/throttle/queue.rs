@@ -10,6 +10,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::Instant;
 
+use super::REMEMBER_FOR;
 use crate::types::Key;
 
 /// When a caller is late, unless others have given up sooner. New callers work off a backlog of this
@@ -20,8 +21,6 @@ const LATE_AFTER: Duration = Duration::from_secs(2);
 const SHARE_OF_PATIENCE: f64 = 0.25;
 /// A caller that leaves sooner was cancelled for some other reason than the queue.
 const MIN_PATIENCE: Duration = Duration::from_millis(100);
-/// How long a caller that has given up affects the order.
-const REMEMBER_FOR: Duration = Duration::from_secs(5);
 /// The oldest late caller gets one in this many turns. That leaves new callers more than half the
 /// capacity.
 const LATE_TURN: u32 = 3;

@@ -150,11 +150,28 @@ fn steady_latency_is_distance_until_a_faster_reply() {
 
 #[test]
 fn harmless_jitter_raises_the_target_and_a_harmful_delay_lowers_it() {
-    let mut latencies = vec![2, 180, 10, 170, 20, 190, 5, 150];
+    let mut latencies = vec![2, 250, 180, 10, 170, 20, 190, 5, 150];
     assert!(!samples(&latencies).last().unwrap().is_late());
 
     latencies.extend([400, 2, 500, 2, 150]);
     assert!(samples(&latencies).last().unwrap().is_late());
+}
+
+const SLOWER: [u64; 8] = [110, 150, 100, 140, 105, 150, 120, 145];
+
+#[test]
+fn slower_link_soon_shows_little_load() {
+    let samples = samples(&[&[2], &SLOWER[..]].concat());
+    let late = samples.iter().filter(|sample| sample.is_late()).count();
+    assert!(late <= 2 && samples[4..].iter().all(|sample| sample.load < 0.6), "{samples:?}");
+}
+
+#[test]
+fn same_delays_show_a_queue_for_five_seconds_after_a_severe_one() {
+    let samples = samples(&[&[2, 250], &SLOWER.repeat(6)[..]].concat());
+    let loads: Vec<_> = samples.iter().map(|sample| sample.load).collect();
+    assert!(loads[2..40].iter().all(|load| *load > 0.6), "{loads:?}");
+    assert!(loads[44..].iter().all(|load| *load < 0.6), "{loads:?}");
 }
 
 #[test]

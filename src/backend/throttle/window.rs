@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::path::Sample;
+use super::{REMEMBER_FOR, path::Sample};
 
 /// The weight of an attempt on a short name, whose request has about 128 bytes.
 const ATTEMPT: u32 = 4;
@@ -23,7 +23,7 @@ const ROUND: Duration = Duration::from_millis(80);
 /// A waiter that polls every 2 s can then still refresh its queue entry, which lasts for 5 s.
 const MAX_PAUSE: Duration = Duration::from_millis(2_500);
 /// Gives the longest pause.
-const MIN_SIZE: f64 = 0.125;
+const MIN_PER_ROUND: f64 = 0.125;
 /// A queue drains within its delay, and within twice that although other clients still send.
 const PAUSE_PER_LATENCY: f64 = 2.0;
 /// A longer pause needs a lasting overload, because it delays the recovery from a brief disturbance.
@@ -37,10 +37,8 @@ const MAX_INITIAL: f64 = 1024.0;
 /// local network. Each millisecond beyond this adds to the initial window, which is full at 55 ms.
 const LOCAL: Duration = Duration::from_millis(5);
 const INITIAL_PER_SECOND: f64 = 20_000.0;
-/// Twice the longest pause.
-const UNUSED_AFTER: Duration = Duration::from_secs(5);
 /// The least growth of a window below one attempt. It lets the smallest windows catch up.
-const MIN_GROWTH: f64 = MIN_SIZE / 4.0;
+const MIN_GROWTH: f64 = MIN_PER_ROUND / 4.0;
 /// The bounds of the factor by which a late reply shrinks the window.
 const HARSHEST: f64 = 0.5;
 const MILDEST: f64 = 0.8;
@@ -88,7 +86,8 @@ fn weight_of(bytes: usize) -> u32 {
 
 #[derive(Debug)]
 pub(super) struct Window {
-    size: f64,
+    /// The weight that may start in each round trip. Below that of one attempt, some rounds are idle.
+    per_round: f64,
     initial: f64,
     min_initial: f64,
     ceiling: usize,
@@ -107,7 +106,7 @@ impl Window {
         let weight = u32::try_from(initial_attempts).unwrap_or(u32::MAX).saturating_mul(ATTEMPT);
         let min_initial = f64::from(weight).clamp(MIN_INITIAL, MAX_INITIAL);
         Self {
-            size: min_initial,
+            per_round: min_initial,
             initial: min_initial,
             min_initial,
             ceiling,
@@ -123,20 +122,21 @@ impl Window {
     pub(super) fn has_room(&self, cost: Cost, about_to_start: Cost, now: Instant) -> bool {
         let taken = self.in_flight.plus(about_to_start);
         let needed = taken.plus(cost);
-        let fits = f64::from(needed.weight) <= self.size && needed.share_of_ceiling <= self.ceiling;
+        let fits =
+            f64::from(needed.weight) <= self.per_round && needed.share_of_ceiling <= self.ceiling;
         now >= self.paused_until && (fits || taken == Cost::default())
     }
 
     pub(super) fn start(&mut self, cost: Cost, now: Instant) {
         // An old window is no evidence of today's capacity, or of today's load.
-        if now.duration_since(self.used_at) >= UNUSED_AFTER {
-            self.size = self.initial;
+        if now.duration_since(self.used_at) >= REMEMBER_FOR {
+            self.per_round = self.initial;
             self.shrunk_at = None;
             self.used_at = now;
         }
 
         self.in_flight = self.in_flight.plus(cost);
-        if f64::from(self.in_flight.weight) > self.size / 2.0 {
+        if f64::from(self.in_flight.weight) > self.per_round / 2.0 {
             self.used_at = now;
         }
     }
@@ -158,7 +158,7 @@ impl Window {
             let distance = sample.round_trip.saturating_sub(LOCAL).as_secs_f64();
             self.initial = (self.min_initial + distance * INITIAL_PER_SECOND).min(MAX_INITIAL);
             if sample.has_moved {
-                self.size = self.size.max(ATTEMPT.into());
+                self.per_round = self.per_round.max(ATTEMPT.into());
             } else if sample.is_late() {
                 self.shrink(sample.load, sent, now);
             } else {
@@ -168,12 +168,12 @@ impl Window {
             self.pause(sample.load, sent, now, jitter);
         }
         self.in_flight = self.in_flight.minus(cost);
-        debug_assert!(self.size >= MIN_SIZE, "the window never closes");
+        debug_assert!(self.per_round >= MIN_PER_ROUND, "the window never closes");
     }
 
     /// Pauses if the window is smaller than one attempt.
     fn pause(&mut self, load: f64, sent: Instant, now: Instant, jitter: impl FnOnce() -> f64) {
-        let idle_rounds = f64::from(ATTEMPT) / self.size - 1.0;
+        let idle_rounds = f64::from(ATTEMPT) / self.per_round - 1.0;
         if idle_rounds <= 0.0 {
             self.pausing_since = None;
             return;
@@ -198,34 +198,34 @@ impl Window {
         // twice also drains the queue that builds up meanwhile.
         let factor = load.powi(-2).min(MILDEST);
         let one = f64::from(ATTEMPT);
-        self.size = if self.size > one {
+        self.per_round = if self.per_round > one {
             // One delay never causes a pause.
-            let used = self.size.min(self.in_flight.weight.into());
+            let used = self.per_round.min(self.in_flight.weight.into());
             (used * factor.max(HARSHEST)).max(one)
         } else {
-            (self.size * factor.max(HARSHEST_WITH_PAUSES)).max(MIN_SIZE)
+            (self.per_round * factor.max(HARSHEST_WITH_PAUSES)).max(MIN_PER_ROUND)
         };
     }
 
     fn grow(&mut self, load: f64, cost: Cost, sent: Instant) {
         if self.shrunk_at.is_none() {
-            self.size = self.size.max(self.initial);
+            self.per_round = self.per_round.max(self.initial);
         }
         let is_in_use = self.used_at >= sent;
-        if is_in_use || self.size < self.initial {
-            let confirmed = self.size.min(cost.weight.into());
-            self.size += confirmed * (1.0 - load) + MIN_GROWTH;
+        if is_in_use || self.per_round < self.initial {
+            let confirmed = self.per_round.min(cost.weight.into());
+            self.per_round += confirmed * (1.0 - load) + MIN_GROWTH;
         }
     }
 
     /// Whether a reply has recently been late.
     pub(super) fn is_congested(&self, now: Instant) -> bool {
-        self.shrunk_at.is_some_and(|at| now.duration_since(at) < UNUSED_AFTER)
+        self.shrunk_at.is_some_and(|at| now.duration_since(at) < REMEMBER_FOR)
     }
 
     /// Keeps the callers that have waited for an outage to end from starting together.
     pub(super) fn restart(&mut self) {
-        self.size = self.size.min(self.initial);
+        self.per_round = self.per_round.min(self.initial);
     }
 
     /// The number of attempts that the window's requests in flight amount to, rounded up.

@@ -17,7 +17,7 @@ use crate::{
     fixture::{connect, new_cluster, process, seeded_cluster, set_round_trip, succeed, timed},
     logs::Logs,
     support::{
-        load::{Call, Load},
+        load::{Call, Load, Outcomes},
         timing::{HOUR, MS, SECS},
     },
 };
@@ -243,6 +243,34 @@ async fn distance_and_jitter_are_not_mistaken_for_an_overload() {
     assert!(throughput_after_a_change(3, LinkFaults::latency(75, 75)).await >= 160);
     assert!(throughput_after_a_change(1, LinkFaults::latency(250, 250)).await >= 45);
     assert!(throughput_after_a_change(1, LinkFaults::latency(5, 70)).await >= 150);
+}
+
+/// Returns the outcomes of calls with a timeout of 1 s, after the round trip has risen from 2 ms to
+/// between 100 and 150 ms.
+async fn after_a_slowdown(nodes: usize, call: Call, per_second: u32) -> Outcomes {
+    let cluster = new_cluster(nodes);
+    let (process, locker) = process(&cluster).await;
+    let mut load = Load::new(vec![locker], call, SECS(1)).await;
+    load.offer(per_second, 1).await;
+
+    let vary = async {
+        for step in 0..100 {
+            set_round_trip(&cluster, &process, 100 + step * 37 % 51);
+            sleep(MS(100)).await;
+        }
+    };
+    join(load.offer(per_second, 10), vary).await.0
+}
+
+#[tokio::test(start_paused = true)]
+async fn slower_link_fails_no_call() {
+    for nodes in [1, 3] {
+        for (call, per_second) in [(Call::Run, 50), (Call::Once, 5), (Call::Permit, 20)] {
+            let outcomes = after_a_slowdown(nodes, call, per_second).await;
+            assert!(outcomes.errors.is_empty(), "{call:?} on {nodes} nodes: {:?}", outcomes.errors);
+            assert!(outcomes.successes >= 9 * per_second as usize);
+        }
+    }
 }
 
 fn waiting(locker: &Locker, wait: Duration) -> Locker {

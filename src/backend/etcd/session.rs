@@ -26,7 +26,7 @@ use crate::{
         headroom::Headroom,
         interface::{RecordKind, Unanswered},
         leased::{
-            attempts::Attempts,
+            attempts::{Attempts, LateAfter},
             health::{DRAIN_TIMEOUT, wait_for_member, wait_for_shutdown},
             renewal::Renewals,
         },
@@ -105,7 +105,7 @@ impl Session {
             // Lowered when etcd refuses a transaction for having too many reads.
             refused_reads: AtomicUsize::new(usize::MAX),
             abandoned: Abandoned::default(),
-            attempts: Attempts::start(environment),
+            attempts: Attempts::start(LateAfter::ETCD, environment),
             local_queues: LocalQueues::of_waiters(),
             nodes,
             keys,

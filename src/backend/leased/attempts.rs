@@ -14,9 +14,6 @@ use crate::{
     types::{Key, LockParams, NodeFailure, options::Precedence},
 };
 
-/// A reply is late just before the request timeout of 3 s, or sooner if callers give up. A slow disk
-/// causes shorter delays, and fewer calls would not shorten those, because commits share a flush.
-const LATE_AFTER: Duration = Duration::from_millis(2_500);
 /// With fewer initial attempts, a silent server would keep a small burst waiting for two timeouts.
 const INITIAL: usize = 32;
 /// Allows 512 attempts, which is more than any of these backends runs at once.
@@ -24,15 +21,40 @@ const CEILING: usize = 1024;
 /// Even a call with a shorter wait may queue for as long as a request may take.
 const MIN_WAIT: Duration = Duration::from_secs(3);
 
+/// The delays beyond which a backend's reply is late, unless callers give up sooner.
+///
+/// A slow disk also delays replies. Fewer calls would not shorten that delay, because commits share
+/// a flush, so only a delay that does harm may slow the client down.
+#[derive(Clone, Copy)]
+pub(crate) struct LateAfter {
+    harmful: Duration,
+    /// Applies for a while after a harmful delay.
+    in_overload: Duration,
+}
+
+impl LateAfter {
+    /// Renewals share the connection with the attempts, and take several round trips, so they need
+    /// a short queue. After 1 s, a request is also sent again.
+    #[cfg(feature = "etcd")]
+    pub(crate) const ETCD: Self =
+        Self { harmful: Duration::from_secs(1), in_overload: Duration::from_millis(400) };
+
+    /// Renewals have their own connection, so the only harm is the request timeout of 3 s.
+    #[cfg(feature = "postgres")]
+    pub(crate) const POSTGRES: Self =
+        Self { harmful: Duration::from_millis(2_500), in_overload: Duration::from_millis(2_500) };
+}
+
 pub(crate) struct Attempts(Throttle);
 
 impl Attempts {
-    pub(crate) fn start(environment: &Environment) -> Self {
+    pub(crate) fn start(late_after: LateAfter, environment: &Environment) -> Self {
         let limits = Limits {
             initial: INITIAL,
             ceiling: CEILING,
-            min_delay: LATE_AFTER,
-            max_delay: LATE_AFTER,
+            min_delay: late_after.in_overload,
+            max_delay: late_after.harmful,
+            max_rise: late_after.harmful,
         };
         Self(Throttle::start(1, limits, Box::new(|| false), environment))
     }
@@ -63,7 +85,7 @@ impl Attempts {
     }
 }
 
-#[cfg(all(test, feature = "sim"))]
+#[cfg(all(test, feature = "sim", feature = "etcd", feature = "postgres"))]
 mod tests {
     use futures::future::join_all;
     use tokio::{
@@ -78,9 +100,9 @@ mod tests {
 
     /// Returns the longest wait for a turn among 20 calls per second, once the replies have slowed
     /// from 1 ms to the `latency` of each call's number.
-    async fn longest_wait(latency: fn(u64) -> Duration) -> Duration {
+    async fn longest_wait(late_after: LateAfter, latency: fn(u64) -> Duration) -> Duration {
         let environment = SimCluster::with_seed(1, 0).client().environment(Handle::current());
-        let attempts = Attempts::start(&environment);
+        let attempts = Attempts::start(late_after, &environment);
         let params = Defaults::default().params(LockOptions::new()).unwrap();
         let call = async |number: u64| {
             sleep(MS(50 * number)).await;
@@ -89,7 +111,9 @@ mod tests {
             let waited = called.elapsed();
 
             sleep(if number < 20 { MS(1) } else { latency(number) }).await;
-            share.unwrap().unwrap().answered();
+            if let Ok(Some(mut share)) = share {
+                share.answered();
+            }
             waited
         };
         join_all((0..400).map(call)).await.into_iter().max().unwrap()
@@ -97,8 +121,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_commits_do_not_slow_the_client_down() {
-        // Each reply waits for the current flush and for its own.
-        let waited = longest_wait(|number| MS(800 + number * 137 % 800)).await;
-        assert!(waited < MS(500), "{waited:?}");
+        // Each reply waits for one to four flushes.
+        let waited = longest_wait(LateAfter::POSTGRES, |n| MS(400 + n * 137 % 1_200)).await;
+        assert!(waited < MS(100), "{waited:?}");
+        let waited = longest_wait(LateAfter::ETCD, |n| MS(200 + n * 137 % 600)).await;
+        assert!(waited < MS(100), "{waited:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn delay_that_endangers_renewals_on_etcd_slows_the_client_down() {
+        let waited = longest_wait(LateAfter::ETCD, |n| MS(1_000 + n * 137 % 400)).await;
+        assert!(waited > MS(1_000), "{waited:?}");
     }
 }

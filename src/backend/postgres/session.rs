@@ -24,7 +24,7 @@ use crate::{
         headroom::Headroom,
         interface::{RecordKind, Unanswered},
         leased::{
-            attempts::Attempts,
+            attempts::{Attempts, LateAfter},
             health::{DRAIN_TIMEOUT, wait_for_shutdown},
             renewal::Renewals,
         },
@@ -120,7 +120,7 @@ impl Session {
             claims,
             renewals,
             listener,
-            attempts: Attempts::start(environment),
+            attempts: Attempts::start(LateAfter::POSTGRES, environment),
             outage_log: OutageLog::new(vec![node.clone()]),
             local_queues: LocalQueues::of_waiters(),
             polling: TaskTracker::new(),

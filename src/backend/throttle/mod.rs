@@ -45,6 +45,8 @@ pub(crate) struct Limits {
     /// The bounds of the delay beyond which a reply is late. Callers that give up lower both.
     pub(crate) min_delay: Duration,
     pub(crate) max_delay: Duration,
+    /// While no delay is severe, a reply is only late if it also exceeds the usual delay by this much.
+    pub(crate) max_rise: Duration,
 }
 
 /// Dropping this ends its task.
@@ -111,7 +113,7 @@ impl Throttle {
         let gate = Gate::new(limits, Instant::now());
         let shared = Arc::new(Shared {
             state: Mutex::new(State { gate, arrivals: 0, is_closed: false }),
-            paths: (0..nodes).map(|_| Mutex::new(Path::new(limits.min_delay))).collect(),
+            paths: (0..nodes).map(|_| Mutex::new(Path::new(limits))).collect(),
             is_outage,
             random: environment.random.clone(),
             needs_ticks: Notify::new(),

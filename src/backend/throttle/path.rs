@@ -3,8 +3,8 @@
 //!
 //! Four other causes of delay must not slow the client down:
 //!
-//! - **A slower link or server.** While no delay is [severe](SEVERE_DELAY), only the part beyond the
-//!   [usual delay](UsualDelay) counts. A queue keeps growing, and soon causes a severe one.
+//! - **A slower link or server.** While no delay is [severe](MIN_SEVERE_DELAY), only the part beyond
+//!   the usual delay counts. A queue keeps growing, and soon causes a severe one.
 //! - **Jitter.** The target grows with each delay that did no harm, and halves with each that did.
 //! - **Distance**, as after a failover. The latency then stays the same although the client slows
 //!   down, whereas a queue drains.
@@ -16,13 +16,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::REMEMBER_FOR;
+use super::{Limits, REMEMBER_FOR};
 
 /// The least delay that can show an overload. Shorter ones also occur on an idle system, and twice this
 /// is still within the default node timeout of 200 ms.
 pub(crate) const MIN_DELAY: Duration = Duration::from_millis(80);
-/// The default node timeout of a quorum. Calls of four such round trips still end within a second.
-const SEVERE_DELAY: Duration = Duration::from_millis(200);
+/// A delay is *severe* if it reaches both this and the tolerated rise. This is the default node timeout
+/// of a quorum, and calls of four such round trips still end within a second.
+const MIN_SEVERE_DELAY: Duration = Duration::from_millis(200);
 /// The same latency in this many late rounds shows a longer round trip. The window has at least halved
 /// by then.
 const STEADY_ROUNDS: u32 = 3;
@@ -49,42 +50,18 @@ impl Sample {
     }
 }
 
-/// Follows the delay of the latest rounds.
-#[derive(Debug, Default)]
-struct UsualDelay {
-    average: Duration,
-    severe_at: Option<Instant>,
-}
-
-impl UsualDelay {
-    fn note_if_severe(&mut self, delay: Duration, now: Instant) {
-        if delay >= SEVERE_DELAY {
-            self.severe_at = Some(now);
-        }
-    }
-
-    fn add_round(&mut self, delay: Duration) {
-        self.average = self.average.saturating_add(delay.min(SEVERE_DELAY)).div_f64(2.0);
-    }
-
-    /// Returns the load that `delay` shows beyond the usual one, or `None` after a severe delay.
-    fn load(&self, delay: Duration, now: Instant) -> Option<f64> {
-        if self.severe_at.is_some_and(|at| now.duration_since(at) < REMEMBER_FOR) {
-            return None;
-        }
-        Some(delay.saturating_sub(self.average).div_duration_f64(MIN_DELAY))
-    }
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Path {
     min_target: Duration,
+    max_rise: Duration,
     fastest: Option<Duration>,
     /// The round trip while the node appears to be more distant.
     longer: Option<Duration>,
     /// What the target has gained from jitter.
     slack: Duration,
-    usual: UsualDelay,
+    /// A moving average of the rounds' delays.
+    usual_delay: Duration,
+    severe_at: Option<Instant>,
     /// When the newest request with a prompt reply was sent.
     prompt_sent: Option<Instant>,
     round_began: Option<Instant>,
@@ -95,8 +72,8 @@ pub(super) struct Path {
 }
 
 impl Path {
-    pub(super) fn new(min_target: Duration) -> Self {
-        Self { min_target, ..Self::default() }
+    pub(super) fn new(limits: Limits) -> Self {
+        Self { min_target: limits.min_delay, max_rise: limits.max_rise, ..Self::default() }
     }
 
     /// A delay beyond `max_delay` does harm.
@@ -107,11 +84,12 @@ impl Path {
         self.longer.take_if(|longer| latency < longer.mul_f64(DISPROOF));
 
         let mut sample = self.sample(latency, fastest, max_delay);
-        let delay = latency.saturating_sub(sample.round_trip);
         let exceeds_target = sample.is_late();
-        self.usual.note_if_severe(delay, now);
-        if let Some(load) = self.usual.load(delay, now) {
-            sample.load = sample.load.min(load);
+        // This includes a longer round trip, which may be a queue after all.
+        let delay = latency.saturating_sub(fastest);
+        self.note_if_severe(delay, max_delay, now);
+        if self.severe_at.is_none_or(|at| now.duration_since(at) >= REMEMBER_FOR) {
+            sample.load = sample.load.min(self.load_of_rise(delay, max_delay));
         }
 
         if !exceeds_target {
@@ -125,8 +103,8 @@ impl Path {
             return sample;
         }
         self.round_began = Some(now);
-        self.usual.add_round(delay);
-        self.adapt_slack(delay, max_delay);
+        self.usual_delay = self.usual_delay.saturating_add(delay).div_f64(2.0);
+        self.adapt_slack(latency.saturating_sub(sample.round_trip), max_delay);
         self.count_round(latency, exceeds_target);
         if self.steady_rounds < STEADY_ROUNDS && self.late_rounds < LATE_ROUNDS {
             return sample;
@@ -146,7 +124,7 @@ impl Path {
     ) -> Option<Sample> {
         let waited = now.duration_since(sent);
         // The reply would have taken longer still.
-        self.usual.note_if_severe(waited, now);
+        self.note_if_severe(waited, max_delay, now);
         let sample = self.sample(waited, self.fastest?, max_delay);
         sample.is_late().then_some(sample)
     }
@@ -158,6 +136,25 @@ impl Path {
         let target = self.min_target.saturating_add(self.slack).min(max_delay).max(least_target);
         let load = latency.saturating_sub(round_trip).div_duration_f64(target);
         Sample { round_trip, load, has_moved: false }
+    }
+
+    fn tolerated_rise(&self, max_delay: Duration) -> Duration {
+        self.max_rise.min(max_delay).max(MIN_DELAY)
+    }
+
+    fn note_if_severe(&mut self, delay: Duration, max_delay: Duration, now: Instant) {
+        if delay >= self.tolerated_rise(max_delay).max(MIN_SEVERE_DELAY) {
+            self.severe_at = Some(now);
+        }
+    }
+
+    /// Returns the load that `delay` shows by how far it exceeds the usual one.
+    fn load_of_rise(&self, delay: Duration, max_delay: Duration) -> f64 {
+        // The window must stop growing before the delay is severe.
+        let usual = self.usual_delay.min(MIN_SEVERE_DELAY.saturating_sub(self.min_target));
+        let rise = delay.saturating_sub(usual);
+        let load = rise.div_duration_f64(self.min_target);
+        if rise > self.tolerated_rise(max_delay) { load } else { load.min(1.0) }
     }
 
     fn adapt_slack(&mut self, delay: Duration, max_delay: Duration) {

@@ -16,8 +16,13 @@ use crate::types::Key;
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 const MAX_DELAY: Duration = Duration::from_millis(200);
-const LIMITS: Limits =
-    Limits { initial: 0, ceiling: 1024, min_delay: MIN_DELAY, max_delay: MAX_DELAY };
+const LIMITS: Limits = Limits {
+    initial: 0,
+    ceiling: 1024,
+    min_delay: MIN_DELAY,
+    max_delay: MAX_DELAY,
+    max_rise: MIN_DELAY,
+};
 
 /// A window whose requests are all answered together.
 struct Rounds {
@@ -123,7 +128,7 @@ fn window_starts_small_after_an_outage_or_without_use() {
 
 /// Returns the sample of each round, whose latencies are in milliseconds.
 fn samples(latencies: &[u64]) -> Vec<Sample> {
-    let mut path = Path::new(MIN_DELAY);
+    let mut path = Path::new(LIMITS);
     let mut now = Instant::now();
     let round = |latency: &u64| {
         let sent = now;
@@ -176,7 +181,7 @@ fn same_delays_show_a_queue_for_five_seconds_after_a_severe_one() {
 
 #[test]
 fn reply_that_a_prompt_one_has_overtaken_is_not_late() {
-    let (mut path, start) = (Path::new(MIN_DELAY), Instant::now());
+    let (mut path, start) = (Path::new(LIMITS), Instant::now());
     let mut is_late =
         |sent, answered| path.answered(start + MS(sent), start + MS(answered), MAX_DELAY).is_late();
     assert_eq!([is_late(10, 12), is_late(0, 2_000), is_late(20, 2_020)], [false, false, true]);

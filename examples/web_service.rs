@@ -51,8 +51,9 @@ use tracing::Level;
 
 /// How long a crashed or paused replica keeps its locks.
 const TTL: Duration = Duration::from_secs(3);
-/// How long a request waits for the lock. It exceeds the TTL, so requests outlast a crashed holder.
-const REQUEST_WAIT: Duration = Duration::from_secs(8);
+/// How long a request waits for the lock, for HTTP clients that give up after 1 s. With a longer
+/// wait, a busy lock would only serve requests whose clients have left. They retry after a 503.
+const REQUEST_WAIT: Duration = Duration::from_millis(800);
 /// Bounds each step under a lock. A step that waits for a lost reply would keep its lock forever.
 const MAX_STEP: Duration = Duration::from_secs(10);
 const AUDIT_PERIOD: Duration = Duration::from_secs(5);

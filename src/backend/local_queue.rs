@@ -5,20 +5,34 @@ use std::{sync::Arc, time::Duration};
 use foldhash::HashMap;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
-    time::timeout,
+    time::{timeout, timeout_at},
 };
 
-use crate::{runtime::Mutex, types::Key};
+use crate::{
+    runtime::{Mutex, due_after},
+    types::Key,
+};
 
 /// The maximum number of a client's tasks that wait on the servers for one lock.
 const MAX_WAITERS: usize = 100;
+/// The same while replies are delayed. Their polls would otherwise fill the servers until held locks expire.
+const MAX_WAITERS_IF_DELAYED: usize = 8;
 
-/// One semaphore for each lock that is in demand.
+/// One queue for each lock that is in demand.
 #[derive(Debug)]
 pub(crate) struct LocalQueues {
-    by_key: Mutex<HashMap<Key, Arc<Semaphore>>>,
+    by_key: Mutex<HashMap<Key, Arc<Queue>>>,
     turns: usize,
 }
+
+#[derive(Debug)]
+struct Queue {
+    turns: Semaphore,
+    turns_if_delayed: Semaphore,
+}
+
+/// The permission to wait on the servers.
+pub(crate) type ServerTurn<'a> = (SemaphorePermit<'a>, Option<SemaphorePermit<'a>>);
 
 /// An entry in a local queue. Dropping it leaves the queue.
 #[derive(Debug)]
@@ -26,7 +40,7 @@ pub(crate) struct Waiter<'a> {
     queues: &'a LocalQueues,
     key: &'a Key,
     /// Only `None` during drop.
-    queue: Option<Arc<Semaphore>>,
+    queue: Option<Arc<Queue>>,
 }
 
 impl LocalQueues {
@@ -42,8 +56,12 @@ impl LocalQueues {
     /// Joins the queue for `key` without taking a turn yet.
     pub(crate) fn enter<'a>(&'a self, key: &'a Key) -> Waiter<'a> {
         let mut queues = self.by_key.lock();
-        let queue =
-            queues.entry(key.clone()).or_insert_with(|| Arc::new(Semaphore::new(self.turns)));
+        let queue = queues.entry(key.clone()).or_insert_with(|| {
+            Arc::new(Queue {
+                turns: Semaphore::new(self.turns),
+                turns_if_delayed: Semaphore::new(MAX_WAITERS_IF_DELAYED),
+            })
+        });
         Waiter { queues: self, key, queue: Some(Arc::clone(queue)) }
     }
 
@@ -57,7 +75,7 @@ impl LocalQueues {
 impl Waiter<'_> {
     /// Waits for a turn. The caller may send requests while it holds the permit. Cancel safe.
     pub(crate) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
-        self.queue.as_ref()?.acquire().await.ok()
+        self.queue.as_ref()?.turns.acquire().await.ok()
     }
 
     /// Like [`turn`](Self::turn), but returns `None` after `limit`.
@@ -68,9 +86,29 @@ impl Waiter<'_> {
         }
     }
 
+    /// Like [`turn_within`](Self::turn_within), but admits fewer tasks while the servers'
+    /// replies are delayed. That lasts until the backlog has drained, so that no later task passes it.
+    pub(crate) async fn server_turn(
+        &self,
+        limit: Duration,
+        is_delayed: impl FnOnce() -> bool,
+    ) -> Option<ServerTurn<'_>> {
+        let end = due_after(limit);
+        let turn = self.turn_within(limit).await?;
+
+        let queue = self.queue.as_ref()?;
+        let is_crowded = Arc::strong_count(queue) > MAX_WAITERS_IF_DELAYED;
+        let has_backlog = queue.turns_if_delayed.available_permits() == 0;
+        if has_backlog || (is_crowded && is_delayed()) {
+            let second = Box::pin(timeout_at(end, queue.turns_if_delayed.acquire()));
+            return Some((turn, Some(second.await.ok()?.ok()?)));
+        }
+        Some((turn, None))
+    }
+
     /// Takes a turn if one is free.
     pub(crate) fn try_turn(&self) -> Option<SemaphorePermit<'_>> {
-        self.queue.as_ref()?.try_acquire().ok()
+        self.queue.as_ref()?.turns.try_acquire().ok()
     }
 }
 

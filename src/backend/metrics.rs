@@ -134,31 +134,42 @@ mod recorder {
     pub(crate) struct Waiting {
         kind: String,
         since: Instant,
-        outcome: &'static str,
+        outcome: Option<&'static str>,
     }
 
     impl Waiting {
         pub(crate) fn new(label: &str) -> Self {
             let kind = label.to_owned();
             gauge!(WAITERS, "lock" => kind.clone()).increment(1.0);
-            Self { kind, since: Instant::now(), outcome: "cancelled" }
+            Self { kind, since: Instant::now(), outcome: Some("cancelled") }
         }
 
         pub(crate) fn ended<T>(mut self, result: &Result<T, AcquireError>) {
-            self.outcome = match result {
+            self.outcome = Some(match result {
                 Ok(_) => "granted",
                 Err(AcquireError::Contended(_)) => "held",
                 Err(AcquireError::NoQuorum(_)) => "no_quorum",
                 Err(_) => "failed",
-            };
+            });
+        }
+
+        /// Another call has found the lock held.
+        pub(crate) fn skipped(mut self) {
+            self.outcome = Some("held");
+        }
+
+        /// The acquisition that follows records the outcome.
+        pub(crate) fn continued(mut self) {
+            self.outcome = None;
         }
     }
 
     impl Drop for Waiting {
         fn drop(&mut self) {
             gauge!(WAITERS, "lock" => self.kind.clone()).decrement(1.0);
+            let Some(outcome) = self.outcome else { return };
             let took = self.since.elapsed().as_secs_f64();
-            histogram!(ACQUIRE_SECONDS, "lock" => self.kind.clone(), "outcome" => self.outcome)
+            histogram!(ACQUIRE_SECONDS, "lock" => self.kind.clone(), "outcome" => outcome)
                 .record(took);
         }
     }
@@ -249,6 +260,10 @@ mod recorder {
         }
 
         pub(crate) fn ended<T>(self, _: &Result<T, AcquireError>) {}
+
+        pub(crate) fn skipped(self) {}
+
+        pub(crate) fn continued(self) {}
     }
 
     #[derive(Debug)]

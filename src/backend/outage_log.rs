@@ -19,6 +19,8 @@ use crate::{
 pub(crate) const WARN_AFTER: Duration = Duration::from_secs(5);
 /// If nothing reports the end of an outage, a failure after this time begins a new one.
 const MAX_GAP: Duration = Duration::from_secs(60);
+/// An overload still grants locks, each of which ends the outage.
+const OVERLOAD_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const NO_QUORUM: &str = "too few nodes are voting";
 const OVERLOAD: &str = "more calls arrive than the nodes can serve";
 
@@ -26,6 +28,7 @@ const OVERLOAD: &str = "more calls arrive than the nodes can serve";
 #[derive(Debug, Default)]
 pub(crate) struct OutageLog {
     outage: Mutex<Option<Outage>>,
+    overload_warned_at: Mutex<Option<Instant>>,
     /// Empty on etcd, which reports a held lock only if it accepts writes.
     nodes: Vec<StatusReceiver>,
 }
@@ -65,7 +68,7 @@ impl Outage {
 
 impl OutageLog {
     pub(crate) fn new(nodes: Vec<StatusReceiver>) -> Self {
-        Self { outage: Mutex::default(), nodes }
+        Self { nodes, ..Self::default() }
     }
 
     /// Records an attempt that has failed, and that may be repeated.
@@ -151,11 +154,23 @@ impl OutageLog {
         min_duration: Duration,
     ) {
         let now = Instant::now();
+        let warned_at = *self.overload_warned_at.lock();
+        let is_known_overload =
+            warned_at.is_some_and(|at| now.duration_since(at) < OVERLOAD_WARNING_INTERVAL);
+        if is_known_overload && reason == OVERLOAD {
+            return;
+        }
+        // An overload also causes single timeouts.
+        let min_duration = if is_known_overload { WARN_AFTER } else { min_duration };
+
         let warning = {
             let mut outage = self.outage.lock();
             let outage = outage.get_or_insert_with(|| Outage::new(now));
             if !outage.record(now, min_duration) {
                 return;
+            }
+            if reason == OVERLOAD {
+                *self.overload_warned_at.lock() = Some(now);
             }
             let warning = format!("cannot acquire locks because {reason} {cause}");
             outage.rejection = nodes.iter().any(has_rejected).then(|| warning.clone());

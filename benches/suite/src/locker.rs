@@ -20,7 +20,7 @@ use crate::{
 /// The default TTL for all scenarios.
 pub const TTL: Duration = Duration::from_secs(10);
 /// The maximum retry delay for peers without built-in waiting. Matches the `rslock` default.
-const RETRY: Duration = Duration::from_millis(200);
+pub const RETRY: Duration = Duration::from_millis(200);
 
 /// A lock implementation under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

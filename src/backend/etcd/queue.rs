@@ -113,11 +113,12 @@ impl Session {
         let key = Key::new(name);
         let waiter = self.local_queues.enter(&key);
         let _local_turn = if params.queues() {
-            let contended = |_| {
+            let contended = || {
                 tracing::debug!(lock = name, "timed out in the local queue");
                 AcquireError::Contended(failed_attempt(self.members.report(&NodeFailure::NotAsked)))
             };
-            timeout_at(due_after(params.wait), waiter.turn()).await.map_err(contended)?
+            let turn = waiter.server_turn(params.wait, || self.attempts.is_delayed()).await;
+            Some(turn.ok_or_else(contended)?)
         } else {
             None
         };

@@ -64,6 +64,10 @@ impl Attempts {
         self.0.close();
     }
 
+    pub(crate) fn is_delayed(&self) -> bool {
+        self.0.is_delayed()
+    }
+
     /// Waits for the turn of an attempt, whose call has `waited` so far. The result must accompany
     /// its request. It is `None` for `try_acquire`, which never queues here.
     pub(crate) async fn admit(

@@ -13,10 +13,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::{
-    sync::SemaphorePermit,
-    time::{timeout, timeout_at},
-};
+use tokio::time::{timeout, timeout_at};
 
 use super::{
     claims::Claim,
@@ -31,7 +28,7 @@ use crate::{
     backend::{
         interface::{Grant, INSPECT_ONLY, RecordKind},
         leased::{health::failed_attempt, timer::LeaseTimer},
-        local_queue::Waiter,
+        local_queue::{ServerTurn, Waiter},
         loss::Expiring,
         status::NodeState,
         throttle::Share,
@@ -317,18 +314,18 @@ impl Session {
         waiter: &'a Waiter<'_>,
         name: &str,
         params: &LockParams,
-    ) -> Result<Option<SemaphorePermit<'a>>, AcquireError> {
+    ) -> Result<Option<ServerTurn<'a>>, AcquireError> {
         if !params.queues() {
             return Ok(None);
         }
 
-        if let Some(turn) = waiter.try_turn() {
-            return Ok(Some(turn));
+        // The calls ahead may be waiting for a frozen server, which a probe detects sooner than they do.
+        if waiter.try_turn().is_none() {
+            self.pool.suspected.notify_one();
         }
 
-        // The calls ahead may be waiting for a frozen server, which a probe detects sooner than they do.
-        self.pool.suspected.notify_one();
-        timeout_at(due_after(params.wait), waiter.turn()).await.map_err(|_| {
+        let turn = waiter.server_turn(params.wait, || self.attempts.is_delayed()).await;
+        turn.map(Some).ok_or_else(|| {
             tracing::debug!(lock = name, "timed out in the local queue");
             AcquireError::Contended(failed_attempt(self.pool.report(Err(NodeFailure::NotAsked))))
         })

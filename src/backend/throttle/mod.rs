@@ -185,6 +185,12 @@ impl Throttle {
         }))
     }
 
+    /// Whether the replies of a majority are delayed, although they may not be late yet.
+    pub(crate) fn is_delayed(&self) -> bool {
+        let delayed = self.0.paths.iter().filter(|path| path.lock().is_delayed());
+        delayed.count() >= quorum(self.0.paths.len())
+    }
+
     /// The failure of a request that got no slot.
     pub(crate) fn refusal(&self) -> NodeFailure {
         NodeFailure::Overloaded { in_flight: self.0.state.lock().gate.window.attempts_in_flight() }

@@ -129,6 +129,13 @@ impl Path {
         sample.is_late().then_some(sample)
     }
 
+    /// Whether the latest rounds took longer than they do on an idle system.
+    pub(super) fn is_delayed(&self) -> bool {
+        let fastest = self.fastest.unwrap_or_default();
+        let round_trip = self.longer.unwrap_or(fastest);
+        fastest.saturating_add(self.usual_delay) > round_trip.saturating_add(MIN_DELAY.max(fastest))
+    }
+
     fn sample(&self, latency: Duration, fastest: Duration, max_delay: Duration) -> Sample {
         let round_trip = self.longer.unwrap_or(fastest);
         // The jitter of a distant node is larger too.

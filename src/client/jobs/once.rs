@@ -10,7 +10,7 @@ use crate::{
     backend::interface::{Lease, NewRecord, RecordKind},
     client::{
         guard::{Guard, LockGuard, fenced_guard::FencedGuard},
-        locker::{Locker, run::while_held},
+        locker::{Locker, run::while_held, shared_try::Recipe},
     },
     runtime::Moment,
     types::{AcquireError, NodeReports, Record, ReleaseError, Retention, report::remembered},
@@ -328,7 +328,9 @@ impl Locker {
         call: Call,
     ) -> Result<Claim<G>, AcquireError> {
         loop {
-            let Some(guard) = self.acquire_for_job::<G>(name, call.deadline).await? else {
+            let try_lock = || self.acquire_for_job::<G>(name, call.deadline);
+            let tried = self.try_in_turn(name, Recipe::Job, call.deadline, try_lock).await?;
+            let Some(guard) = tried else {
                 // Another caller holds the lock, so the job is running or has already run.
                 return Ok(self.held_job_state(name).await);
             };

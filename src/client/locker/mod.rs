@@ -10,6 +10,7 @@ mod shutdown;
 mod nesting;
 mod reserve;
 pub(super) mod contention;
+pub(super) mod shared_try;
 mod tickets;
 mod shards;
 
@@ -22,7 +23,7 @@ use std::{
 
 use tokio::sync::Semaphore;
 
-use self::{background::Background, poller::Poller, startup::Startup};
+use self::{background::Background, poller::Poller, shared_try::SharedTries, startup::Startup};
 use super::{guard::GuardContext, slots::queue::Queues};
 use crate::{
     backend::{
@@ -124,6 +125,7 @@ pub struct Locker {
     /// Limits how many such identities search one semaphore. Each needs its own dispatcher, because
     /// a request stores the identity before it is known which caller gets the permit.
     pub(super) identity_turns: Arc<LocalQueues>,
+    shared_tries: Arc<SharedTries>,
     /// Limits the attempts of all writers that are draining their readers.
     pub(super) fan_out: Arc<Semaphore>,
     /// Limits the repeated searches of all semaphores.
@@ -183,6 +185,7 @@ impl Locker {
             semaphores: Arc::default(),
             own_identity: None,
             identity_turns: Arc::new(LocalQueues::of_waiters()),
+            shared_tries: Arc::default(),
             startup: Arc::new(startup),
             max_hold_warning: Arc::new(Once::new()),
             clock,

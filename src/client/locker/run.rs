@@ -12,6 +12,7 @@ use futures::{FutureExt, future::Either};
 use super::{
     Locker,
     contention::{TIE_BREAKS, Tried},
+    shared_try::Recipe,
 };
 use crate::{
     backend::{
@@ -19,6 +20,7 @@ use crate::{
         usage::{Count, Usage},
     },
     client::guard::{LockGuard, enclosing::Scope, fenced_guard::FencedGuard},
+    runtime::Moment,
     types::{AcquireError, error_debug::debug_as_display},
 };
 
@@ -248,6 +250,9 @@ impl Locker {
     /// An outage does not skip the work: while too few nodes are available, the call retries until
     /// the client's [`wait_timeout`](crate::LockerBuilder::wait_timeout), as `run` does.
     ///
+    /// A client's concurrent calls for one name share their requests, so any number of them is
+    /// cheap. A call is only skipped if the lock was held or contested after the call began.
+    ///
     /// # Errors
     ///
     /// See [`run`](Self::run). Contention is not an error.
@@ -278,14 +283,23 @@ impl Locker {
         let params = self.default_params().map_err(|error| RunError::Acquire(error.into()))?;
         let deadline = self.clock.now().plus(params.wait);
 
+        let try_lock = || self.try_with_tie_breaks(name, deadline);
+        let tried = self.try_in_turn(name, Recipe::TryRun, deadline, try_lock).boxed().await;
+        match tried.map_err(RunError::Acquire)? {
+            Some(guard) => self.run_and_release(guard, body).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns `None` if the lock is held, or if the votes are still split after the last tie-break.
+    async fn try_with_tie_breaks(
+        &self,
+        name: &str,
+        deadline: Moment,
+    ) -> Result<Option<FencedGuard>, AcquireError> {
         for _ in 0..=TIE_BREAKS {
-            let tried = self
-                .acquire_unless_held(name, deadline)
-                .boxed()
-                .await
-                .map_err(RunError::Acquire)?;
-            match tried {
-                Tried::Acquired(guard) => return self.run_and_release(guard, body).await.map(Some),
+            match self.acquire_unless_held(name, deadline).await? {
+                Tried::Acquired(guard) => return Ok(Some(guard)),
                 Tried::Held => break,
                 Tried::Tied => {}
             }

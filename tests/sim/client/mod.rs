@@ -9,4 +9,5 @@ mod leader;
 mod jobs;
 mod bursts;
 mod overload;
+mod hot_name;
 mod signals;

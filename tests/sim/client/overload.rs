@@ -153,6 +153,25 @@ async fn overload_is_named_and_starves_no_recipe() {
     assert!(logs.take().iter().all(|warning| warning.contains("more calls arrive than")));
 }
 
+#[tokio::test(start_paused = true)]
+async fn overload_logs_one_warning_per_minute_and_hides_no_outage() {
+    let (cluster, clients) = slow_cluster(1, 1).await;
+    let mut load = Load::new(vec![waiting(&clients[0], MS(200))], Call::Run, HOUR).await;
+    let logs = Logs::default();
+    let _logging = logs.capture_warnings();
+    let overloads = || logs.messages().iter().filter(|text| text.contains("more calls")).count();
+
+    load.offer(5 * CAPACITY, 3).await;
+    assert_eq!((overloads(), logs.messages().len()), (1, 1));
+    sleep(SECS(60)).await;
+    load.offer(5 * CAPACITY, 2).await;
+    assert_eq!(overloads(), 2);
+
+    cluster.crash(0);
+    load.offer(5, 6).await;
+    assert!(logs.messages().iter().any(|text| text.contains("too few nodes are voting")));
+}
+
 fn long_name(number: usize) -> String {
     format!("{number:0200}")
 }

@@ -1,5 +1,6 @@
 //! Offers slow servers more calls than they can serve, and stalls them under a light load.
 
+mod hot;
 mod slow;
 
 use std::{
@@ -17,7 +18,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use self::slow::Schedule;
+use self::{hot::Hot, slow::Schedule};
 use crate::{
     dataset::{Dataset, Metric, grouped},
     locker::{AnyLocker, Kind, TTL},
@@ -41,6 +42,7 @@ enum Load {
     ClosedLoop,
     Steady(u32),
     AfterStall(u32),
+    OneName(Hot),
 }
 
 pub fn setting(offered: u32) -> String {
@@ -55,6 +57,7 @@ impl Load {
             Self::AfterStall(offered) => {
                 format!("{} without a timeout, 10 s after a stall of 3 s", setting(offered))
             }
+            Self::OneName(hot) => hot.setting(),
         }
     }
 }
@@ -63,6 +66,7 @@ pub fn run(plan: Plan, data: &mut Dataset) {
     let mut loads = vec![Load::ClosedLoop];
     loads.extend(OFFERED.map(Load::Steady));
     loads.push(Load::AfterStall(OFFERED[0]));
+    loads.extend(Hot::ALL.map(Load::OneName));
 
     for load in plan.settings(&loads) {
         for round in 0..plan.pick(3, 1) {
@@ -99,9 +103,12 @@ async fn measure(kind: Kind, fleet: &Fleet, load: Load) -> f64 {
     let served = Arc::clone(&clients.served);
     match load {
         Load::ClosedLoop => drop(tokio::spawn(clients.keep_busy())),
-        Load::Steady(offered) => drop(tokio::spawn(clients.offer(offered, GIVE_UP_AFTER))),
+        Load::Steady(offered) => drop(tokio::spawn(clients.offer(offered, GIVE_UP_AFTER, None))),
+        Load::OneName(hot) => {
+            tokio::spawn(clients.offer(hot.offered(), GIVE_UP_AFTER, Some(hot)));
+        }
         Load::AfterStall(offered) => {
-            tokio::spawn(clients.offer(offered, NEVER));
+            tokio::spawn(clients.offer(offered, NEVER, None));
             for schedule in &schedules {
                 schedule.add(STALL);
             }
@@ -136,15 +143,21 @@ impl Clients {
     }
 
     /// Starts each call on a random client, whether or not the earlier ones have ended.
-    async fn offer(self, per_second: u32, give_up_after: Duration) {
+    async fn offer(self, per_second: u32, give_up_after: Duration, hot: Option<Hot>) {
         let started = Instant::now();
         for call in 0_u64.. {
             sleep_until(started + Duration::from_secs(call) / per_second).await;
             let client = self.all[rand::rng().random_range(0..CLIENTS)].clone();
             let served = Arc::clone(&self.served);
             tokio::spawn(async move {
-                let result = timeout(give_up_after, client.pair(&format!("order:{call}"))).await;
-                served.fetch_add(matches!(result, Ok(Ok(()))).into(), Ordering::Relaxed);
+                let is_served = async {
+                    match hot {
+                        Some(hot) => hot.call(&client).await,
+                        None => client.pair(&format!("order:{call}")).await.is_ok(),
+                    }
+                };
+                let is_served = timeout(give_up_after, is_served).await.unwrap_or(false);
+                served.fetch_add(is_served.into(), Ordering::Relaxed);
             });
         }
     }

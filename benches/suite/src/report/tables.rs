@@ -60,7 +60,9 @@ pub const OVERLOAD: Table = Table {
          earlier ones have ended, and give up on each after 1 s. A proxy slows each of three servers to \
          150 µs per command argument, so that they are the limit. The figures are the pairs that \
          succeed per second, after 4 s of that load. quorumlock's requests have more arguments than \
-         rslock's, because they also fence and queue.",
+         rslock's, because they also fence and queue. In the rows for one name, each holder works for \
+         20 ms, and only calls whose work completes count, so fewer than 50 can succeed per second. \
+         rslock's attempts there run in tasks of their own, because a cancelled one would keep its keys.",
     columns: &[
         Named("quorumlock", overload::SERVED, OURS),
         Named("rslock", overload::SERVED, RSLOCK),

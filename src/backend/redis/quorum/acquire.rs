@@ -73,7 +73,7 @@ pub(crate) async fn acquire(
         let turn = if params.may_queue {
             // Protocol v1 waiters do not queue, so they may need a head start after this client's release.
             quorum.legacy_yield.wait(key).await;
-            let turn = queue_entry.turn_within(left).await;
+            let turn = queue_entry.server_turn(left, || quorum.throttle.is_delayed()).await;
             Some(turn.ok_or_else(|| locally_contended(quorum, key, called))?)
         } else {
             // This caller waits for an outage to end, but not for a holder.

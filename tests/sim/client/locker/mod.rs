@@ -6,6 +6,7 @@ mod nesting;
 mod own_attempts;
 mod paused_calls;
 mod run;
+mod shared_tries;
 mod shutdown;
 mod tickets;
 mod unique_job;

@@ -1,0 +1,184 @@
+//! Many calls for one name, on servers that they can overload.
+
+use std::{
+    convert::Infallible,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use futures::future::join_all;
+use quorumlock::{LockGuard, LockOptions, Locker, RunError, sim::SimCluster};
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+use crate::{
+    fixture::{connect, new_cluster, process, set_round_trip},
+    support::timing::{HOUR, MS, SECS},
+};
+
+const CLIENTS: usize = 8;
+/// About how many calls per second the servers could refuse one by one.
+const CAPACITY: u32 = 125;
+const WORK: Duration = Duration::from_millis(100);
+const COOLDOWN: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, Debug)]
+enum Recipe {
+    Run,
+    TryRun,
+    Once,
+    OncePer,
+}
+
+impl Recipe {
+    const ALL: [Self; 4] = [Self::Run, Self::TryRun, Self::Once, Self::OncePer];
+
+    /// Counts the work in `finished` if it runs to its end.
+    async fn call(self, locker: Locker, finished: Arc<AtomicUsize>) {
+        let work = async || {
+            sleep(WORK).await;
+            finished.fetch_add(1, Relaxed);
+        };
+        let body = async |_: &_| {
+            work().await;
+            Ok::<_, RunError>(())
+        };
+        let job = async |_: &mut _| {
+            work().await;
+            Ok::<_, Infallible>(())
+        };
+        match self {
+            // The Guide advises a wait that ends before the caller gives up.
+            Self::Run => {
+                let options = LockOptions::new().wait_timeout(MS(500));
+                drop(locker.with_options(options).run("hot", body).await);
+            }
+            Self::TryRun => drop(locker.try_run("hot", body).await),
+            Self::Once => drop(locker.once("hot", COOLDOWN, job).await),
+            Self::OncePer => drop(locker.once_per("hot", COOLDOWN, job).await),
+        }
+    }
+}
+
+struct Service {
+    cluster: SimCluster,
+    clients: Vec<Locker>,
+    unrelated: Vec<LockGuard>,
+    recipe: Recipe,
+    finished: Arc<AtomicUsize>,
+    calls: JoinSet<()>,
+}
+
+impl Service {
+    async fn start(nodes: usize, recipe: Recipe, options: LockOptions) -> Self {
+        let cluster = new_cluster(nodes);
+        let mut clients = Vec::new();
+        let mut unrelated = Vec::new();
+        for index in 0..CLIENTS {
+            let locker = connect(&cluster).await;
+            unrelated.push(locker.acquire(&format!("held:{index}")).await.unwrap());
+            clients.push(locker.with_options(options));
+        }
+        (0..nodes).for_each(|node| cluster.limit_speed(node, Duration::from_micros(400)));
+        let (finished, calls) = Default::default();
+        Self { cluster, clients, unrelated, recipe, finished, calls }
+    }
+
+    /// Starts calls at a steady rate, and returns how often the work has finished meanwhile.
+    async fn offer(&mut self, per_second: u32, seconds: u32, give_up_after: Duration) -> usize {
+        for locker in self.clients.iter().cycle().take((per_second * seconds) as usize) {
+            let call = self.recipe.call(locker.clone(), Arc::clone(&self.finished));
+            self.calls.spawn(async move { timeout(give_up_after, call).await.unwrap_or(()) });
+            sleep(SECS(1) / per_second).await;
+        }
+        self.finished.swap(0, Relaxed)
+    }
+
+    async fn stall(&mut self, per_second: u32) {
+        (0..self.cluster.len()).for_each(|node| self.cluster.freeze(node));
+        self.offer(per_second, 3, HOUR).await;
+        (0..self.cluster.len()).for_each(|node| self.cluster.thaw(node));
+    }
+
+    /// Checks that the work finishes at least once per second, and that no lock was lost.
+    async fn assert_work_runs(&mut self, per_second: u32, give_up_after: Duration) {
+        self.offer(per_second, 3, give_up_after).await;
+        let finished = self.offer(per_second, 4, give_up_after).await;
+        let scenario = format!("{:?} on {} nodes", self.recipe, self.cluster.len());
+        assert!(finished >= 4, "{scenario}: {finished}");
+        assert!(!self.unrelated.iter().any(LockGuard::is_lost), "{scenario}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn work_runs_again_after_a_stall() {
+    for nodes in [1, 3, 5] {
+        for recipe in Recipe::ALL {
+            let mut service = Service::start(nodes, recipe, LockOptions::new()).await;
+            service.stall(CAPACITY / 2).await;
+            service.assert_work_runs(CAPACITY / 2, HOUR).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn work_runs_in_and_after_a_spike() {
+    for nodes in [1, 3, 5] {
+        for recipe in Recipe::ALL {
+            let mut service = Service::start(nodes, recipe, LockOptions::new()).await;
+            // The lock limits `run` to ten calls per second, so this is six times its capacity.
+            let spike = if matches!(recipe, Recipe::Run) { CAPACITY / 2 } else { 3 * CAPACITY };
+            service.assert_work_runs(spike, SECS(1)).await;
+            service.assert_work_runs(5, SECS(1)).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn try_run_with_a_short_wait_runs_again_after_a_stall() {
+    let options = LockOptions::new().wait_timeout(MS(800));
+    let mut service = Service::start(3, Recipe::TryRun, options).await;
+    service.stall(4 * CAPACITY).await;
+    service.assert_work_runs(4 * CAPACITY, HOUR).await;
+}
+
+/// Returns how many of 50 waiters are on the servers once the round trip has risen to `round_trip`.
+async fn waiters_on_the_servers(round_trip: u64) -> usize {
+    let cluster = new_cluster(1);
+    let holder = connect(&cluster).await;
+    let guard = holder.acquire("hot").await.unwrap();
+    let (process, locker) = process(&cluster).await;
+    locker.acquire("first").await.unwrap().release().await.unwrap();
+    set_round_trip(&cluster, &process, round_trip);
+    locker.acquire("second").await.unwrap().release().await.unwrap();
+
+    let order = AtomicUsize::new(0);
+    let waiters = join_all((0..50).map(async |number| {
+        sleep(MS(number as u64)).await;
+        let guard = locker.acquire("hot").await.unwrap();
+        assert_eq!(order.fetch_add(1, Relaxed), number);
+        guard.release().await.unwrap();
+    }));
+    let count = async {
+        sleep(SECS(2)).await;
+        let holders = holder.holders_with_prefix("hot").await.unwrap();
+        set_round_trip(&cluster, &process, 2);
+        drop(guard);
+        holders[0].1.waiters().unwrap()
+    };
+    tokio::join!(waiters, count).1
+}
+
+#[tokio::test(start_paused = true)]
+async fn few_waiters_queue_on_delayed_servers_and_all_keep_their_order() {
+    assert_eq!(waiters_on_the_servers(60).await, 50);
+    let waiters = waiters_on_the_servers(190).await;
+    assert!((8..=16).contains(&waiters), "{waiters}");
+}

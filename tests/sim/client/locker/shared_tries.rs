@@ -1,0 +1,161 @@
+//! Concurrent calls of `try_run` and `once` for one name, in one client.
+
+use std::{convert::Infallible, future::pending, pin::pin, time::Duration};
+
+use futures::{
+    FutureExt,
+    future::{join, join_all},
+};
+use quorumlock::{LockOptions, Locker, Once, RunError, sim::SimCluster};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    fixture::{connect, new_cluster, process, set_round_trip, succeed, timed},
+    support::timing::{HOUR, MS},
+};
+
+const ROUND_TRIP: u64 = 20;
+
+async fn distant_client(nodes: usize) -> (SimCluster, Locker) {
+    let cluster = new_cluster(nodes);
+    let (process, locker) = process(&cluster).await;
+    set_round_trip(&cluster, &process, ROUND_TRIP);
+    (cluster, locker)
+}
+
+fn waiting(locker: &Locker, wait: Duration) -> Locker {
+    locker.with_options(LockOptions::new().wait_timeout(wait))
+}
+
+async fn try_after(delay: Duration, locker: &Locker) -> Result<Option<u32>, RunError> {
+    sleep(delay).await;
+    locker.try_run("r", succeed).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_calls_share_two_tries() {
+    let (cluster, locker) = distant_client(3).await;
+    let _held = connect(&cluster).await.acquire("r").await.unwrap();
+    sleep(MS(100)).await;
+
+    let before = cluster.operations();
+    let results = join_all((0..500).map(|_| locker.try_run("r", succeed))).await;
+    assert_eq!(results, vec![Ok(None); 500]);
+    let job = async |_: &mut _| Ok::<_, Infallible>(());
+    let results = join_all((0..500).map(|_| locker.once("r", HOUR, job))).await;
+    assert_eq!(results, vec![Ok(Once::Running); 500]);
+    assert!(cluster.operations() - before < 100, "{}", cluster.operations() - before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_after_a_release_is_not_skipped_by_an_earlier_refusal() {
+    let (cluster, locker) = distant_client(1).await;
+    let held = connect(&cluster).await.acquire("r").await.unwrap();
+
+    // A try takes two round trips, and the second reply is on its way back during the release.
+    let later = async {
+        sleep(MS(ROUND_TRIP + ROUND_TRIP / 2 + 1)).await;
+        held.release().await.unwrap();
+        locker.try_run("r", succeed).await
+    };
+    assert_eq!(join(locker.try_run("r", succeed), later).await, (Ok(None), Ok(Some(7))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn youngest_call_replaces_a_cancelled_one_with_its_own_identity() {
+    let (cluster, locker) = distant_client(3).await;
+    let observer = connect(&cluster).await;
+    let identity_of_holder = async |identity: &str, delay| {
+        sleep(MS(delay)).await;
+        let work = async |_: &_| {
+            let holder = observer.holder("r").await.unwrap().unwrap();
+            Ok::<_, RunError>(holder.identity().to_owned())
+        };
+        locker.with_identity(identity).try_run("r", work).await.unwrap()
+    };
+
+    let (first, second, third) = tokio::join!(
+        timeout(MS(5), Box::pin(identity_of_holder("first", 0))),
+        identity_of_holder("second", 1),
+        identity_of_holder("third", 2),
+    );
+    assert!(first.is_err());
+    assert_eq!((second, third), (None, Some("third".to_owned())));
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_that_are_not_polled_block_no_other() {
+    let (cluster, locker) = distant_client(3).await;
+    let _held = connect(&cluster).await.acquire("r").await.unwrap();
+    let mut idle: Vec<_> = (0..100).map(|_| Box::pin(locker.try_run("r", succeed))).collect();
+    assert!(idle.iter_mut().all(|call| call.now_or_never().is_none()));
+
+    let (result, took) = timed(locker.try_run("r", succeed)).await;
+    assert!(result == Ok(None) && took < MS(200), "{result:?} after {took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_waits_get_a_verdict() {
+    let (cluster, locker) = distant_client(3).await;
+    let _held = connect(&cluster).await.acquire("r").await.unwrap();
+    for wait in [0, 1, 30] {
+        let locker = waiting(&locker, MS(wait));
+        let results = join_all((0..50).map(|delay| try_after(MS(delay), &locker))).await;
+        assert_eq!(results, vec![Ok(None); 50], "{wait} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_call_fails_at_its_own_deadline_in_an_outage() {
+    let (cluster, locker) = distant_client(3).await;
+    (0..2).for_each(|node| cluster.crash(node));
+    sleep(MS(100)).await;
+
+    let waits = [20_000, 300, 2_000, 300, 50, 20_000].repeat(10).into_iter().map(MS);
+    join_all(waits.map(async |wait| {
+        let (result, took) = timed(waiting(&locker, wait).try_run("r", succeed)).await;
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains("too few nodes") && !error.contains("overloaded"), "{error}");
+        assert!((wait..wait + MS(50)).contains(&took), "{took:?} instead of {wait:?}");
+    }))
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_that_times_out_skips_no_other() {
+    let (cluster, locker) = distant_client(1).await;
+    cluster.freeze(0);
+    let impatient = waiting(&locker, MS(10));
+    let thaw = async {
+        sleep(MS(1_500)).await;
+        cluster.thaw(0);
+    };
+    let (first, second, ()) =
+        tokio::join!(impatient.try_run("r", succeed), try_after(MS(1), &locker), thaw);
+    assert!(first.is_err());
+    assert_eq!(second, Ok(Some(7)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn final_error_reaches_all_calls_at_once() {
+    let (cluster, locker) = distant_client(1).await;
+    cluster.set_key(0, "quorumlock:fence:r", Some("not a number"), None);
+
+    let (results, took) = timed(join_all((0..50).map(|_| locker.try_run("r", succeed)))).await;
+    assert!(results.iter().all(Result::is_err), "{results:?}");
+    assert!(took <= MS(10 * ROUND_TRIP), "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn nested_call_and_job_do_not_wait_for_a_plain_try() {
+    let (cluster, locker) = distant_client(1).await;
+    let _held = connect(&cluster).await.acquire("r").await.unwrap();
+    let outer = locker.acquire("outer").await.unwrap();
+    let mut idle = pin!(locker.try_run("r", async |_| pending::<Result<(), RunError>>().await));
+    assert!(idle.as_mut().now_or_never().is_none());
+
+    let (result, took) = timed(outer.run(locker.try_run("r", succeed))).await;
+    assert_eq!((result, took), (Ok(Ok(None)), MS(2 * ROUND_TRIP)));
+    let (result, took) = timed(locker.once("r", HOUR, async |_| Ok::<_, Infallible>(()))).await;
+    assert!(result == Ok(Once::Running) && took <= MS(3 * ROUND_TRIP), "{took:?}");
+}

@@ -46,11 +46,47 @@ pub struct Diagnosis {
     pub(crate) cluster_node_timeout: Option<Duration>,
 }
 
+/// Parts of the errors with which Redis, PostgreSQL, `PgBouncer` and MySQL refuse one more connection.
+const CONNECTION_LIMITS: [&str; 6] = [
+    "max number of clients",
+    "too many clients",
+    "too many connections",
+    "remaining connection slots",
+    "no more connections allowed",
+    "max_user_connections",
+];
+
 impl Diagnosis {
     pub(crate) fn unreachable(address: String, cause: &impl std::fmt::Display) -> Self {
-        let problem = format!(
-            "cannot be reached ({cause}): check the server, its address and the credentials"
-        );
+        let cause = cause.to_string();
+        let problem = if CONNECTION_LIMITS.iter().any(|text| cause.to_lowercase().contains(text)) {
+            format!(
+                "is at its connection limit ({cause}): raise that limit, or close other connections"
+            )
+        } else {
+            format!(
+                "cannot be reached ({cause}): check the server, its address and the credentials"
+            )
+        };
         Self { address, problems: vec![problem], ..Self::default() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_server_is_not_called_unreachable() {
+        let problem = |cause: &str| Diagnosis::unreachable(String::new(), &cause).problems.concat();
+        for cause in [
+            "ERR max number of clients reached",
+            "FATAL: sorry, too many clients already",
+            "1040 (08004): Too many connections",
+            "1226 (42000): User 'app' has exceeded the 'max_user_connections' resource",
+        ] {
+            assert!(problem(cause).starts_with("is at its connection limit"), "{cause}");
+        }
+        assert!(problem("Connection refused").starts_with("cannot be reached"));
     }
 }

@@ -196,3 +196,26 @@ fn verbose_run_says_for_whom_it_waits() {
         assert!(has_reported, "{options:?}");
     }
 }
+
+#[test]
+fn password_without_its_user_name_is_not_advised_again() {
+    let fleet = Fleet::start(1);
+    let folder = TempDir::new().unwrap();
+    fs::write(folder.path().join("password"), "secret").unwrap();
+    let config = folder.path().join("config.toml");
+    fs::write(&config, "password_file = 'password'\nconnect_timeout = '2s'").unwrap();
+    fleet[0].ok(&["ACL", "SETUSER", "default", "off"]);
+
+    let output = run(&fleet, &["status", "--config", config.to_str().unwrap()]);
+    assert!(stderr(&output).contains("set username"), "{output:?}");
+    assert!(!stderr(&output).contains("set password_file"), "{output:?}");
+}
+
+#[test]
+fn job_without_a_schedule_is_pointed_to_its_reset() {
+    let fleet = Fleet::start(1);
+    assert!(run(&fleet, &["run", "--once-per", "1h", "report", "true"]).status.success());
+    let output = run(&fleet, &["jobs", "run", "report"]);
+    assert!(stderr(&output).contains("jobs reset"), "{output:?}");
+    assert!(run(&fleet, &["jobs", "reset", "report"]).status.success());
+}

@@ -247,12 +247,14 @@ fn failure(error: &Error) -> NodeFailure {
 /// Returns the likely remedy for a member that closes its first connection with this `cause`.
 fn tls_advice(cause: &str, uses_tls: bool) -> &'static str {
     // The member's alert races with the end of the connection.
-    const REJECTIONS: [&str; 5] = [
+    const REJECTIONS: [&str; 7] = [
         "BadCertificate",
+        "UnknownCA",
         "CertificateRequired",
         "connection closed",
         "broken pipe",
         "Connection reset",
+        "connection reset",
     ];
 
     if !uses_tls && cause.contains("broken pipe") {
@@ -280,7 +282,9 @@ mod tests {
     fn advice_depends_on_the_scheme() {
         let broken = "stream closed because of a broken pipe";
         assert!(tls_advice(broken, false).contains("etcds://"));
-        for cause in [broken, "connection closed", "received fatal alert: BadCertificate"] {
+        for cause in
+            [broken, "connection closed", "fatal alert: BadCertificate", "fatal alert: UnknownCA"]
+        {
             assert!(tls_advice(cause, true).contains("client_certificate_files"), "{cause}");
         }
         assert!(tls_advice("tls handshake eof", true).contains("does not speak TLS"));

@@ -12,7 +12,7 @@ use std::{
 use futures::{StreamExt, stream};
 use tokio_postgres::{
     Client, Config, Error, SimpleQueryMessage, Socket,
-    config::{SslMode, TargetSessionAttrs},
+    config::SslMode,
     tls::{MakeTlsConnect, TlsConnect},
 };
 
@@ -22,8 +22,8 @@ use super::{
 };
 use crate::{backend::certificate_advice::advise_ca, runtime::race::Progress};
 
-/// How tokio-postgres rejects a standby or a read-only primary.
-const READ_ONLY: &str = "database does not allow writes";
+const READ_ONLY: &str = "database does not allow writes; use the primary's address, or turn off \
+    default_transaction_read_only";
 
 pub(super) struct Opened {
     pub(super) connection: Connection,
@@ -44,13 +44,6 @@ pub(super) async fn open(
     tls: &Tls,
     accepts_read_only: bool,
 ) -> Result<Opened, Refusal> {
-    // One query checks whether the server is read-only. With `ReadWrite`, tokio-postgres sends it while
-    // connecting. Otherwise, `check_read_only` sends it below. The query also consumes login warnings, which
-    // would otherwise fail the first transaction.
-    if !accepts_read_only {
-        config.target_session_attrs(TargetSessionAttrs::ReadWrite);
-    }
-
     // Record whether a TLS handshake starts. If none does, a retry without TLS would only repeat the first
     // attempt.
     let has_started = Arc::new(AtomicBool::new(false));
@@ -70,8 +63,12 @@ pub(super) async fn open(
         Err(error) => return Err(refusal(&error)),
     };
 
-    let is_read_only =
-        if accepts_read_only { check_read_only(&client, &mut connection).await? } else { false };
+    // tokio-postgres has a check of its own, but Pgpool-II can send that query to a standby.
+    // This one also consumes login warnings, which would otherwise fail the first transaction.
+    let is_read_only = check_read_only(&client, &mut connection).await?;
+    if is_read_only && !accepts_read_only {
+        return Err(Refusal { cause: READ_ONLY.to_owned(), progress: Progress::Accepted });
+    }
     let messages = stream::poll_fn(move |cx| connection.poll_message(cx)).boxed();
     Ok(Opened { connection: Connection { client, messages }, is_read_only })
 }
@@ -90,7 +87,9 @@ async fn check_read_only(client: &Client, connection: impl Future) -> Result<boo
     let is_in_recovery = !is_false(&response, 0);
     let is_read_only = !is_false(&response, 1);
     if is_in_recovery {
-        return Err(unavailable("database is a standby, and does not allow writes"));
+        return Err(unavailable(
+            "database is a standby, and does not allow writes; use the primary's address",
+        ));
     }
     Ok(is_read_only)
 }
@@ -103,13 +102,9 @@ fn is_false(response: &[SimpleQueryMessage], column: usize) -> bool {
 
 /// Whether the handshake or the authentication may have failed, in a mode that permits plaintext.
 fn can_fall_back(config: &Config, error: &Error) -> bool {
-    let cause = error.source().and_then(|source| source.downcast_ref::<io::Error>());
-    let is_standby = cause.is_some_and(|cause| cause.kind() == io::ErrorKind::PermissionDenied);
     // PgBouncer reports all errors in class 08.
     let class = error.code().and_then(|state| state.code().get(..2));
-    config.get_ssl_mode() == SslMode::Prefer
-        && !is_standby
-        && matches!(class, None | Some("28" | "08"))
+    config.get_ssl_mode() == SslMode::Prefer && matches!(class, None | Some("28" | "08"))
 }
 
 /// Servers quote the user name, which can be `user:password` with the colon escaped by mistake.
@@ -124,10 +119,7 @@ pub(super) fn hide_password(cause: String, config: &Config) -> String {
 }
 
 fn refusal(error: &Error) -> Refusal {
-    let mut cause = advise_ca(describe(error), "sslrootcert or the TLS option ca_file");
-    if cause.ends_with(READ_ONLY) {
-        cause.push_str("; use the primary's address, or turn off default_transaction_read_only");
-    }
+    let cause = advise_ca(describe(error), "sslrootcert or the TLS option ca_file");
     Refusal { cause, progress: progress(error) }
 }
 

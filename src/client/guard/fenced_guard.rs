@@ -55,7 +55,6 @@ use crate::{
 /// let guard = locker.acquire_fenced("account:7").await?;
 /// balances.write("account:7", guard.token(), |balance| *balance += 100)?;
 /// assert!(balances.write("account:7", late, |balance| *balance = 0).is_err());
-/// guard.release().await?;
 /// # Ok(())
 /// # }
 /// ```

@@ -58,7 +58,11 @@ pub(crate) trait Guard: Borrow<LockGuard> + Into<LockGuard> + Send + 'static {
 /// # async fn work() {}
 /// let guard = locker.acquire("orders:42").await?;
 /// guard.run(work()).await?;
-/// guard.release().await?;
+/// match guard.release().await {
+///     Err(error) if error.is_lost() => return Err(error.into()),
+///     // The work is done, and the client retries an unconfirmed release.
+///     Ok(()) | Err(_) => {}
+/// }
 /// # Ok(())
 /// # }
 /// ```

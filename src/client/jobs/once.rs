@@ -128,7 +128,7 @@ impl Locker {
     /// # Errors
     ///
     /// Returns a [`OnceError`] if the job could not start, failed or may run twice. If the job
-    /// completed, the error contains its result.
+    /// completed, the error contains its result, and **a retry can run it again**.
     ///
     /// # Cancel safety
     ///

@@ -31,10 +31,11 @@ const ABORT: &str = "DO $$ BEGIN RAISE 'quorumlock: the fencing token was reject
 ///     fenced::sqlx::{CheckError, begin},
 /// };
 ///
-/// async fn withdraw(pool: &sqlx::PgPool, amount: i64, token: FencingToken) -> Result<bool, CheckError> {
+/// async fn withdraw(pool: &sqlx::PgPool, amount: u32, token: FencingToken) -> Result<bool, CheckError> {
 ///     let mut tx = begin(pool, "account:7", token).await?;
 ///     let read = sqlx::query_scalar("SELECT balance FROM accounts WHERE id = 7");
 ///     let balance: i64 = read.fetch_one(&mut *tx).await?;
+///     let amount = i64::from(amount);
 ///     if balance < amount {
 ///         return Ok(false);
 ///     }

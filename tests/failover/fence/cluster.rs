@@ -316,7 +316,7 @@ async fn calls_follow_the_slots_of_a_master_that_is_removed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn client_whose_calls_are_cancelled_leaves_a_silent_former_master() {
+async fn impatient_client_leaves_a_silent_former_master() {
     let args = ["--cluster-require-full-coverage", "no"];
     let cluster = Cluster::form((0..3).map(|_| Cluster::node(&args)).collect(), 3);
     let redis = FenceConnection::new(&cluster.url()).unwrap().timeout(MS(4_000));

@@ -131,3 +131,33 @@ async fn search_path_matters_only_to_a_role_that_can_create_tables_there() {
     expect(&doctor.superuser, &["search_path"]).await;
     expect(&doctor.app, &[]).await;
 }
+
+#[tokio::test]
+async fn dropped_tables_are_reported_with_a_remedy_that_works() {
+    let server = Postgres::with_settings(&["fsync=on"]);
+    let all = "settings, marker, locks, waiters, records, admission, ttls";
+    for tables in [all, "settings", "waiters", "ttls"] {
+        let locker = connect(server.port()).await;
+        locker.acquire("a").await.unwrap().release().await.unwrap();
+        locker.shutdown().await;
+        server.sql(&format!("SET search_path = quorumlock; DROP TABLE {tables} CASCADE"));
+
+        let advice = "stop all clients, run DROP SCHEMA quorumlock CASCADE";
+        let error = builder(&server.url()).connect().await.unwrap_err().to_string();
+        assert!(error.contains(advice), "{tables}: {error}");
+        let observer = builder(&server.url()).inspect_only().connect_lazy().unwrap();
+        expect(&observer, &[advice]).await;
+        assert!(!observer.is_ready());
+        server.sql("DROP SCHEMA quorumlock CASCADE");
+    }
+}
+
+/// Pgpool-II sends a plain `SHOW` to any server, but a query with this function to the primary.
+#[tokio::test]
+async fn writability_is_checked_with_a_query_for_the_primary() {
+    let server = Postgres::with_settings(&["log_statement=all", "logging_collector=on"]);
+    connect(server.port()).await.shutdown().await;
+    let log = || server.sql("SELECT pg_read_file(pg_current_logfile())");
+    eventually("the log", || log().contains("quorumlock.probe")).await;
+    assert!(!log().contains("SHOW transaction_read_only"));
+}

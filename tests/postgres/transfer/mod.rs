@@ -32,6 +32,11 @@ async fn opposite_transfers_keep_the_total_and_report_an_overdraft() {
     let calls = transfers.map(|(from, to, amount)| transfer(&locker, &pool, from, to, amount));
     assert!(join_all(calls).await.iter().all(Result::is_ok));
     assert!(transfer(&locker, &pool, 1, 2, 76).await.is_err());
+    for (from, to) in [(1, 3), (3, 1)] {
+        assert!(transfer(&locker, &pool, from, to, 5).await.is_err(), "account 3 does not exist");
+    }
+    transfer(&locker, &pool, 1, 2, 0).await.unwrap();
+    transfer(&locker, &pool, 1, 1, 5).await.unwrap();
 
     let balances = server.sql("SELECT string_agg(balance::text, ' ' ORDER BY id) FROM accounts");
     assert_eq!(balances, "75 125");

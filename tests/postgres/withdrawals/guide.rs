@@ -23,10 +23,11 @@ async fn pay(locker: &Locker, db: &mut Client) -> Result<bool, PayError> {
     locker.with_options(options).run("account:7", async |guard| withdraw(guard, db, 10).await).await
 }
 
-async fn withdraw(guard: &FencedGuard, db: &mut Client, amount: i64) -> Result<bool, PayError> {
+async fn withdraw(guard: &FencedGuard, db: &mut Client, amount: u32) -> Result<bool, PayError> {
     let tx = begin(db, "account:7", guard.token()).await?;
     let row = tx.query_one("SELECT balance FROM accounts WHERE id = 7", &[]).await?;
     let balance: i64 = row.get(0);
+    let amount = i64::from(amount);
     if balance < amount {
         return Ok(false);
     }

@@ -39,7 +39,7 @@ async fn connect(turnstile: &Turnstile) -> Client {
 
 async fn account<W>(withdraw: W) -> PostgresAccount<W>
 where
-    W: AsyncFn(&FencedGuard, &mut Client, i64) -> Result<bool, PayError>,
+    W: AsyncFn(&FencedGuard, &mut Client, u32) -> Result<bool, PayError>,
 {
     let server = Postgres::start();
     let admin = server.migrated().await;
@@ -59,7 +59,7 @@ where
 
 impl<W> Account for PostgresAccount<W>
 where
-    W: AsyncFn(&FencedGuard, &mut Client, i64) -> Result<bool, PayError>,
+    W: AsyncFn(&FencedGuard, &mut Client, u32) -> Result<bool, PayError>,
 {
     fn turnstile(&self, holder: usize) -> &Turnstile {
         &self.holders[holder].0
@@ -81,7 +81,7 @@ where
 
     async fn withdraw(&self, holder: usize, guard: &FencedGuard, amount: i64) -> bool {
         let mut client = self.holders[holder].1.lock().await;
-        (self.withdraw)(guard, &mut client, amount).await.unwrap_or(false)
+        (self.withdraw)(guard, &mut client, amount.try_into().unwrap()).await.unwrap_or(false)
     }
 
     async fn balance(&self) -> i64 {
@@ -99,11 +99,11 @@ async fn withdraw_by_column(
     read: &str,
     guard: &FencedGuard,
     db: &Client,
-    amount: i64,
+    amount: u32,
 ) -> Result<bool, PayError> {
     let (id, token) = (7_i64, i64::try_from(guard.token()).unwrap());
     let Some(row) = db.query_opt(read, &[&id, &token]).await? else { return Ok(false) };
-    let balance = row.get::<_, i64>(0) - amount;
+    let balance = row.get::<_, i64>(0) - i64::from(amount);
     Ok(db.execute(sql("UPDATE accounts SET balance"), &[&id, &token, &balance]).await? == 1)
 }
 
@@ -134,11 +134,11 @@ async fn paused_transaction_blocks_its_successor_only_until_the_timeout() {
 
 #[tokio::test]
 async fn transaction_that_reads_before_its_check_loses_an_update() {
-    let account = account(async |guard: &FencedGuard, db: &mut Client, amount: i64| {
+    let account = account(async |guard: &FencedGuard, db: &mut Client, amount: u32| {
         let tx = db.transaction().await?;
         let balance: i64 = tx.query_one("SELECT balance FROM accounts", &[]).await?.get(0);
         check(&tx, "account:7", guard.token()).await?;
-        tx.execute("UPDATE accounts SET balance = $1", &[&(balance - amount)]).await?;
+        tx.execute("UPDATE accounts SET balance = $1", &[&(balance - i64::from(amount))]).await?;
         tx.commit().await?;
         Ok(true)
     })
@@ -148,7 +148,7 @@ async fn transaction_that_reads_before_its_check_loses_an_update() {
 
 #[tokio::test]
 async fn fence_column_loses_no_update_in_any_interleaving() {
-    let account = account(async |guard: &FencedGuard, db: &mut Client, amount: i64| {
+    let account = account(async |guard: &FencedGuard, db: &mut Client, amount: u32| {
         withdraw_by_column(sql("UPDATE accounts SET fence"), guard, db, amount).await
     })
     .await;
@@ -158,7 +158,7 @@ async fn fence_column_loses_no_update_in_any_interleaving() {
 
 #[tokio::test]
 async fn fence_column_that_checks_only_writes_loses_an_update() {
-    let account = account(async |guard: &FencedGuard, db: &mut Client, amount: i64| {
+    let account = account(async |guard: &FencedGuard, db: &mut Client, amount: u32| {
         let read = "SELECT balance, $2::bigint FROM accounts WHERE id = $1";
         withdraw_by_column(read, guard, db, amount).await
     })

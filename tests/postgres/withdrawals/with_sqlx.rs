@@ -16,7 +16,7 @@ include!("sqlx_rustdoc.rs");
 
 async fn withdraw_unchecked(
     pool: &sqlx::PgPool,
-    amount: i64,
+    amount: u32,
     _: FencingToken,
 ) -> Result<bool, CheckError> {
     let mut tx = pool.begin().await?;
@@ -27,7 +27,7 @@ async fn withdraw_unchecked(
     let balance: i64 =
         sqlx::query_scalar("SELECT balance FROM accounts").fetch_one(&mut *tx).await?;
     sqlx::query("UPDATE accounts SET balance = $1")
-        .bind(balance - amount)
+        .bind(balance - i64::from(amount))
         .execute(&mut *tx)
         .await?;
     tx.commit().await?;
@@ -37,7 +37,7 @@ async fn withdraw_unchecked(
 /// Pauses a withdrawal of 10 after its read, until a later holder has withdrawn 30. Returns whether
 /// the first was accepted, and the balance.
 async fn overtake(
-    first: impl AsyncFn(&sqlx::PgPool, i64, FencingToken) -> Result<bool, CheckError>,
+    first: impl AsyncFn(&sqlx::PgPool, u32, FencingToken) -> Result<bool, CheckError>,
 ) -> (bool, String) {
     let server = Postgres::start();
     server.migrated().await;

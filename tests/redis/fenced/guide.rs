@@ -11,11 +11,12 @@ async fn pay(locker: &Locker, redis: &FenceConnection) -> Result<bool, BoxError>
 async fn withdraw(
     guard: &FencedGuard,
     redis: &FenceConnection,
-    amount: i64,
+    amount: u32,
 ) -> Result<bool, BoxError> {
     let fence = Fence::of("account:7");
     let stored = fence.get(redis, "account:7", guard.token()).await?.ok_or("no such account")?;
     let balance: i64 = String::from_utf8(stored)?.parse()?;
+    let amount = i64::from(amount);
     if balance < amount {
         return Ok(false);
     }

@@ -57,6 +57,17 @@ async fn paused_transfer_loses_money_unless_it_is_one_script() {
     assert_eq!(total_after_overtaking(debit_then_credit).await, 190);
 }
 
+#[tokio::test]
+async fn transfer_to_a_missing_account_changes_nothing() {
+    let server = Server::start();
+    server.set_raw("{ledger}:7", "100", None);
+    let redis = FenceConnection::new(&server.url()).unwrap().timeout(LIMIT);
+
+    let error = transfer(&redis, FencingToken::new(1)).await.unwrap_err();
+    assert!(format!("{error:?}").contains("no such account"), "{error:?}");
+    assert_eq!((server.get("{ledger}:7"), server.get("{ledger}:9")), (Some("100".into()), None));
+}
+
 #[test]
 #[ignore = "slow"]
 fn example_rejects_the_paused_holder() -> Result<(), Box<dyn Error>> {

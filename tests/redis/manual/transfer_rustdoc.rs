@@ -1,11 +1,14 @@
 /// Returns `false` if the balance is too low. `token` comes from the lock `ledger`.
 async fn transfer(redis: &FenceConnection, token: FencingToken) -> Result<bool, WriteError> {
     let script = FencedScript::new(
-        "local from = tonumber(redis.call('GET', KEYS[1]) or 0)
-         local to = tonumber(redis.call('GET', KEYS[2]) or 0)
-         local amount = tonumber(ARGV[1])
-         if from < amount then return 0 end
-         redis.call('MSET', KEYS[1], from - amount, KEYS[2], to + amount)
+        "local balance = redis.call('GET', KEYS[1])
+         if not balance or not redis.call('GET', KEYS[2]) then
+             return redis.error_reply('no such account')
+         end
+         if tonumber(ARGV[1]) < 0 then return redis.error_reply('negative amount') end
+         if tonumber(balance) < tonumber(ARGV[1]) then return 0 end
+         redis.call('INCRBY', KEYS[2], ARGV[1])
+         redis.call('DECRBY', KEYS[1], ARGV[1])
          return 1",
     );
     let keys = ["{ledger}:7", "{ledger}:9"];

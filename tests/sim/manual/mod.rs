@@ -13,4 +13,5 @@ mod nightly_job;
 mod one_time_job;
 mod partitions;
 mod readme;
+mod retries;
 mod standby;

@@ -3,10 +3,11 @@ use quorumlock::{
     fenced::sqlx::{CheckError, mysql::begin},
 };
 
-async fn withdraw(pool: &sqlx::MySqlPool, amount: i64, token: FencingToken) -> Result<bool, CheckError> {
+async fn withdraw(pool: &sqlx::MySqlPool, amount: u32, token: FencingToken) -> Result<bool, CheckError> {
     let mut tx = begin(pool, "account:7", token).await?;
     let read = sqlx::query_scalar("SELECT balance FROM accounts WHERE id = 7");
     let balance: i64 = read.fetch_one(&mut *tx).await?;
+    let amount = i64::from(amount);
     if balance < amount {
         return Ok(false);
     }

@@ -99,7 +99,8 @@ pub(super) async fn survey(pool: &Pool) -> Result<Survey, NodeFailure> {
     let reply = pool.call(Call::new(sql).reserved()).await?;
     let row = reply.rows.first().ok_or_else(|| reply.unexpected())?;
 
-    let is_installed = row.get(0) == Some("t");
+    let dropped_tables = row.get(4).map(str::to_owned);
+    let is_installed = row.get(0) == Some("t") && dropped_tables.is_none();
     let revision = match row.get(1).and_then(|number| number.parse::<u32>().ok()) {
         Some(1) => Revision::First,
         Some(2) => Revision::Second,
@@ -110,6 +111,7 @@ pub(super) async fn survey(pool: &Pool) -> Result<Survey, NodeFailure> {
         revision: is_installed.then_some(revision),
         may_change: row.get(2) == Some("t"),
         publication: row.get(3).map(str::to_owned),
+        dropped_tables,
     })
 }
 

@@ -14,12 +14,14 @@ pub(crate) enum Revision {
 }
 
 pub(crate) struct Survey {
-    /// `None` if the schema is not installed.
+    /// `None` if the schema is not installed, or is incomplete.
     pub(crate) revision: Option<Revision>,
     /// Whether the role has the privileges to install the schema, or to upgrade it if it exists.
     pub(super) may_change: bool,
     /// A publication whose subscribers would lack the tables or columns that this change adds.
     pub(super) publication: Option<String>,
+    /// The names of the tables that an installed schema has lost.
+    pub(super) dropped_tables: Option<String>,
 }
 
 impl Survey {
@@ -33,6 +35,12 @@ impl Survey {
 
     /// Explains why the schema is missing, if this role cannot install it.
     pub(crate) fn problem(&self) -> Option<String> {
+        if let Some(tables) = &self.dropped_tables {
+            return Some(format!(
+                "the schema quorumlock has lost tables ({tables}), as after a generated migration: stop all clients, \
+                 run DROP SCHEMA quorumlock CASCADE, and exclude the schema from that tool"
+            ));
+        }
         if self.revision.is_some() || self.can_change() {
             return None;
         }

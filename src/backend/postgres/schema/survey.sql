@@ -11,6 +11,12 @@ SELECT owner IS NOT NULL, revision,
             SELECT publication.refobjid FROM pg_depend member JOIN pg_depend publication USING (classid, objid)
             WHERE classid = to_regclass('pg_catalog.pg_publication_namespace')
                 AND member.refclassid = 'pg_namespace'::regclass AND member.refobjid = to_regnamespace('quorumlock')
-                AND publication.refclassid = 'pg_publication'::regclass)))
+                AND publication.refclassid = 'pg_publication'::regclass))),
+    -- A migration tool drops tables, but leaves the functions. Revision 1 has neither admission nor ttls.
+    (SELECT string_agg(name, ', ' ORDER BY name)
+        FROM unnest('{settings,marker,locks,waiters,records,admission,ttls}'::text[]) name
+        WHERE name NOT IN (SELECT tablename FROM pg_tables WHERE schemaname = 'quorumlock') AND EXISTS (
+            SELECT FROM pg_proc WHERE pronamespace = to_regnamespace('quorumlock')
+                AND proname = CASE WHEN name IN ('admission', 'ttls') THEN 'record_ttl' ELSE 'ms_until' END))
 FROM installed, (SELECT min(tableowner::text)::name FROM pg_tables WHERE schemaname = 'quorumlock' AND tablename = 'settings')
     settings (owner)

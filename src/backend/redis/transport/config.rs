@@ -165,6 +165,8 @@ impl Kind {
 fn parse(text: &str) -> Result<Endpoint, String> {
     let (scheme, rest) = split_scheme(text).ok_or(if text.contains("://") {
         "the URL must start with its scheme; remove any quotes, variable name or command before it"
+    } else if text.starts_with('/') {
+        "no scheme; for a Unix socket, write redis+unix:// before the path"
     } else {
         "no scheme, such as rediss:// (redis:// without TLS)"
     })?;
@@ -585,5 +587,10 @@ mod tests {
         assert!(matches!(node_name(&cluster), Err(ConfigError::NotStandalone { .. })));
         let sentinel = Config::from_url("redis-sentinel://h:1?sentinelServiceName=s").unwrap();
         assert!(matches!(node_name(&sentinel), Err(ConfigError::NotStandalone { .. })));
+    }
+
+    #[test]
+    fn bare_path_is_pointed_to_the_scheme_for_sockets() {
+        assert!(parse("/run/redis.sock").is_err_and(|reason| reason.contains("redis+unix://")));
     }
 }

@@ -22,8 +22,8 @@ pub(super) const CLOSED_IN_HANDSHAKE: &str = "the connection was closed during t
 pub(super) const ANNOUNCED_ADDRESS: &str = "the master's announced address";
 const MISSING_PASSWORD: &str =
     "the server requires a password (NOAUTH); add it to the URL, as in SCHEME://:password@host";
-const PROTECTED_MODE: &str = "the server is in protected mode, and accepts only local clients; give it a \
-    password with requirepass or an ACL, and add that to the URL";
+const PROTECTED_MODE: &str = "the server is in protected mode, and accepts only local clients; give its \
+    default user a password with requirepass, and add credentials to the URL";
 const SOCKET_PERMISSION: &str = "for a Unix socket, give this user access to it and its directory, as with \
     the server's unixsocketperm and group";
 const WHITESPACE: &str = "the password starts or ends with whitespace, which is not trimmed";
@@ -79,9 +79,11 @@ fn with_advice(error: &str) -> String {
     } else if error.contains("cluster support disabled") {
         "; the server is not a Cluster node, so remove -cluster from the scheme"
     } else if error.starts_with("ERR unknown command") && error.contains("SENTINEL") {
-        "; the server is not a sentinel, so give the sentinels' port, usually 26379"
+        "; the server is not a sentinel, or has renamed that command; give the sentinels' port, usually 26379"
     } else if error.starts_with("ERR unknown command") {
         "; the server or a proxy has disabled or renamed that command"
+    } else if ErrorCode::of(error) == Some(ErrorCode::NoAuth) {
+        " If the server's default user is disabled, give a user name with the password"
     } else if is_migration(error) {
         "; locks cannot be acquired or released until the slot migration finishes"
     } else {
@@ -105,7 +107,7 @@ pub(super) fn not_connected(
         || details.contains("DB index");
 
     // This leaves the node unreachable, so that a quorum of other nodes still connects.
-    if details.contains("running in protected mode") {
+    if details.contains("in protected mode") {
         return unreachable(PROTECTED_MODE);
     }
     if details.contains("SELECT is not allowed in cluster mode") {
@@ -246,6 +248,15 @@ mod tests {
         let failure = not_connected(&denied.into(), false, None);
         assert!(failure.to_string().contains("unixsocketperm"), "{failure}");
         assert_eq!(failure.obstacle(), Some(crate::types::node::Obstacle::Setup));
+    }
+
+    #[test]
+    fn protected_mode_is_recognized_on_redis_and_valkey() {
+        for start in ["DENIED Redis is running", "DENIED Running"] {
+            let error =
+                Error::new(ErrorKind::Unknown, format!("{start} in protected mode because"));
+            assert!(not_connected(&error, false, None).to_string().contains("default user"));
+        }
     }
 
     #[test]

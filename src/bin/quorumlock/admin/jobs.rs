@@ -278,5 +278,9 @@ async fn remove(fleet: &Fleet, name: &str, wait: Duration, as_json: bool) -> Res
 }
 
 fn unknown(name: &str) -> String {
-    format!("no job named {} is scheduled; `quorumlock jobs` lists the jobs", printable(name))
+    format!(
+        "no job named {} is scheduled; `quorumlock jobs` lists the jobs. A job of `run --once-per` or `once` has no \
+         schedule: `quorumlock jobs reset` lets its next call run it",
+        printable(name)
+    )
 }

@@ -105,6 +105,7 @@ pub(crate) fn explain(error: &impl ToString) -> String {
             "connect_timeout in the config file, or -w for `run`",
         )
         .replace("tls()", "[tls]")
+        .replace("give a user name with the password", "set username in the config file or the URL")
         .replace(
             "the TLS option client_certificate_files",
             "cert_file and key_file in the config file's [tls] table",
@@ -114,7 +115,7 @@ pub(crate) fn explain(error: &impl ToString) -> String {
             "TlsOptions::danger_skip_verification()",
             "danger_skip_verification = true in the config file's [tls] table",
         );
-    if message.contains("NOAUTH") {
+    if message.contains("requires a password") {
         format!("{}; or set password_file in the config file", message.trim_end_matches('.'))
     } else if message.contains("existing_fleet is not supported") {
         message

@@ -231,6 +231,11 @@ pub(crate) trait Locks: Send + Sync {
         64
     }
 
+    /// Whether the servers' replies show that they should get fewer waiters.
+    fn is_busy(&self) -> bool {
+        false
+    }
+
     /// Whether `node_timeout` limits the wait for a reply.
     fn uses_node_timeout(&self) -> bool {
         true

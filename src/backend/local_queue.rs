@@ -5,18 +5,15 @@ use std::{sync::Arc, time::Duration};
 use foldhash::HashMap;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
-    time::{timeout, timeout_at},
+    time::timeout,
 };
 
-use crate::{
-    runtime::{Mutex, due_after},
-    types::Key,
-};
+use crate::{runtime::Mutex, types::Key};
 
 /// The maximum number of a client's tasks that wait on the servers for one lock.
 const MAX_WAITERS: usize = 100;
-/// The same while replies are delayed. Their polls would otherwise fill the servers until held locks expire.
-const MAX_WAITERS_IF_DELAYED: usize = 8;
+/// The same on busy servers, which their polls would fill until held locks expire.
+const MAX_WAITERS_IF_BUSY: usize = 8;
 
 /// One queue for each lock that is in demand.
 #[derive(Debug)]
@@ -28,11 +25,31 @@ pub(crate) struct LocalQueues {
 #[derive(Debug)]
 struct Queue {
     turns: Semaphore,
-    turns_if_delayed: Semaphore,
+    /// The turns that were taken out of use while the servers were busy.
+    withheld: Mutex<usize>,
 }
 
-/// The permission to wait on the servers.
-pub(crate) type ServerTurn<'a> = (SemaphorePermit<'a>, Option<SemaphorePermit<'a>>);
+impl Queue {
+    /// Withholds the free turns, and then `own`, until few remain. Its task proceeds all the same.
+    fn withhold(&self, own: &mut SemaphorePermit<'_>) {
+        let mut withheld = self.withheld.lock();
+        let excess = (MAX_WAITERS - MAX_WAITERS_IF_BUSY).saturating_sub(*withheld);
+        let mut taken = self.turns.forget_permits(excess);
+        if let Some(turn) = own.split(usize::from(taken < excess)) {
+            taken = taken.saturating_add(turn.num_permits());
+            turn.forget();
+        }
+        *withheld = withheld.saturating_add(taken);
+    }
+
+    fn restore_one(&self) {
+        let mut withheld = self.withheld.lock();
+        if let Some(rest) = withheld.checked_sub(1) {
+            *withheld = rest;
+            self.turns.add_permits(1);
+        }
+    }
+}
 
 /// An entry in a local queue. Dropping it leaves the queue.
 #[derive(Debug)]
@@ -57,10 +74,7 @@ impl LocalQueues {
     pub(crate) fn enter<'a>(&'a self, key: &'a Key) -> Waiter<'a> {
         let mut queues = self.by_key.lock();
         let queue = queues.entry(key.clone()).or_insert_with(|| {
-            Arc::new(Queue {
-                turns: Semaphore::new(self.turns),
-                turns_if_delayed: Semaphore::new(MAX_WAITERS_IF_DELAYED),
-            })
+            Arc::new(Queue { turns: Semaphore::new(self.turns), withheld: Mutex::new(0) })
         });
         Waiter { queues: self, key, queue: Some(Arc::clone(queue)) }
     }
@@ -86,24 +100,25 @@ impl Waiter<'_> {
         }
     }
 
-    /// Like [`turn_within`](Self::turn_within), but admits fewer tasks while the servers'
-    /// replies are delayed. That lasts until the backlog has drained, so that no later task passes it.
-    pub(crate) async fn server_turn(
+    /// Like [`turn_within`](Self::turn_within), for a queue [of waiters](LocalQueues::of_waiters) whose
+    /// limit falls while the servers are busy. Each later arrival raises it by one, because admitting
+    /// the whole backlog would fill them again.
+    pub(crate) async fn adaptive_turn(
         &self,
         limit: Duration,
-        is_delayed: impl FnOnce() -> bool,
-    ) -> Option<ServerTurn<'_>> {
-        let end = due_after(limit);
-        let turn = self.turn_within(limit).await?;
-
+        is_busy: impl Fn() -> bool,
+    ) -> Option<SemaphorePermit<'_>> {
         let queue = self.queue.as_ref()?;
-        let is_crowded = Arc::strong_count(queue) > MAX_WAITERS_IF_DELAYED;
-        let has_backlog = queue.turns_if_delayed.available_permits() == 0;
-        if has_backlog || (is_crowded && is_delayed()) {
-            let second = Box::pin(timeout_at(end, queue.turns_if_delayed.acquire()));
-            return Some((turn, Some(second.await.ok()?.ok()?)));
+        let must_withhold = || Arc::strong_count(queue) > MAX_WAITERS_IF_BUSY && is_busy();
+        if !must_withhold() {
+            queue.restore_one();
         }
-        Some((turn, None))
+
+        let mut turn = self.turn_within(limit).await?;
+        if must_withhold() {
+            queue.withhold(&mut turn);
+        }
+        Some(turn)
     }
 
     /// Takes a turn if one is free.

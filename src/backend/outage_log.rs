@@ -12,7 +12,10 @@ use super::{
 };
 use crate::{
     runtime::Mutex,
-    types::{AcquireError, ErrorCode, NodeFailure, NodeOutcome, NodeReport, blocking, quorum},
+    types::{
+        AcquireError, ErrorCode, NodeFailure, NodeOutcome, NodeReport, blocking, node::Obstacle,
+        quorum,
+    },
 };
 
 /// How long a fault must last to be worth a warning.
@@ -161,7 +164,8 @@ impl OutageLog {
             return;
         }
         // An overload also causes single timeouts.
-        let min_duration = if is_known_overload { WARN_AFTER } else { min_duration };
+        let is_part_of_it = is_known_overload && nodes.iter().any(is_slow);
+        let min_duration = if is_part_of_it { WARN_AFTER } else { min_duration };
 
         let warning = {
             let mut outage = self.outage.lock();
@@ -182,6 +186,11 @@ impl OutageLog {
 
 fn has_rejected(node: &NodeReport) -> bool {
     matches!(node.outcome, NodeOutcome::Failed(NodeFailure::Rejected { .. }))
+}
+
+fn is_slow(node: &NodeReport) -> bool {
+    let NodeOutcome::Failed(failure) = &node.outcome else { return false };
+    failure.is_overload() || failure.obstacle() == Some(Obstacle::Slowness)
 }
 
 fn has_replied(node: &NodeReport) -> bool {

@@ -142,7 +142,7 @@ tests:
         alertname: LockNodeNotVoting
         exp_alerts:
           - exp_labels: {node: "r1:6379"}
-            exp_annotations: {summary: "r1:6379 has not voted reliably for 5 minutes"}
+            exp_annotations: {summary: "r1:6379 has not voted reliably for 7 minutes"}
       - {eval_time: 15m, alertname: LockNodeNotVoting, exp_alerts: []}
 
   - name: node that is always too slow fires, and a rolling restart does not
@@ -159,4 +159,4 @@ tests:
         alertname: LockNodeNotVoting
         exp_alerts:
           - exp_labels: {node: "r1:6379"}
-            exp_annotations: {summary: "r1:6379 has not voted reliably for 5 minutes"}
+            exp_annotations: {summary: "r1:6379 has not voted reliably for 7 minutes"}

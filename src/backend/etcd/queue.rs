@@ -113,12 +113,15 @@ impl Session {
         let key = Key::new(name);
         let waiter = self.local_queues.enter(&key);
         let _local_turn = if params.queues() {
-            let contended = || {
+            let timed_out = || {
                 tracing::debug!(lock = name, "timed out in the local queue");
+                if let Some(overloaded) = self.attempts.overload() {
+                    return self.unsent(&overloaded);
+                }
                 AcquireError::Contended(failed_attempt(self.members.report(&NodeFailure::NotAsked)))
             };
-            let turn = waiter.server_turn(params.wait, || self.attempts.is_delayed()).await;
-            Some(turn.ok_or_else(contended)?)
+            let turn = waiter.adaptive_turn(params.wait, || self.attempts.is_delayed()).await;
+            Some(turn.ok_or_else(timed_out)?)
         } else {
             None
         };

@@ -64,6 +64,13 @@ impl Attempts {
         self.0.close();
     }
 
+    /// The failure of a call that has timed out behind others, if the cause is an overload.
+    #[cfg(feature = "etcd")]
+    pub(crate) fn overload(&self) -> Option<NodeFailure> {
+        self.0.is_congested().then(|| self.0.refusal())
+    }
+
+    /// The requests of waiters are not throttled, so they must be limited before replies are late.
     pub(crate) fn is_delayed(&self) -> bool {
         self.0.is_delayed()
     }

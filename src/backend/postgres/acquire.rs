@@ -13,7 +13,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::{timeout, timeout_at};
+use tokio::{
+    sync::SemaphorePermit,
+    time::{timeout, timeout_at},
+};
 
 use super::{
     claims::Claim,
@@ -28,7 +31,7 @@ use crate::{
     backend::{
         interface::{Grant, INSPECT_ONLY, RecordKind},
         leased::{health::failed_attempt, timer::LeaseTimer},
-        local_queue::{ServerTurn, Waiter},
+        local_queue::Waiter,
         loss::Expiring,
         status::NodeState,
         throttle::Share,
@@ -314,18 +317,18 @@ impl Session {
         waiter: &'a Waiter<'_>,
         name: &str,
         params: &LockParams,
-    ) -> Result<Option<ServerTurn<'a>>, AcquireError> {
+    ) -> Result<Option<SemaphorePermit<'a>>, AcquireError> {
         if !params.queues() {
             return Ok(None);
         }
 
-        // The calls ahead may be waiting for a frozen server, which a probe detects sooner than they do.
-        if waiter.try_turn().is_none() {
-            self.pool.suspected.notify_one();
+        if let Some(turn) = waiter.try_turn() {
+            return Ok(Some(turn));
         }
 
-        let turn = waiter.server_turn(params.wait, || self.attempts.is_delayed()).await;
-        turn.map(Some).ok_or_else(|| {
+        // The calls ahead may be waiting for a frozen server, which a probe detects sooner than they do.
+        self.pool.suspected.notify_one();
+        timeout_at(due_after(params.wait), waiter.turn()).await.map_err(|_| {
             tracing::debug!(lock = name, "timed out in the local queue");
             AcquireError::Contended(failed_attempt(self.pool.report(Err(NodeFailure::NotAsked))))
         })

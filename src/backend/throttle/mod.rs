@@ -185,7 +185,13 @@ impl Throttle {
         }))
     }
 
+    /// Whether a reply has recently been late.
+    pub(crate) fn is_congested(&self) -> bool {
+        self.0.state.lock().gate.window.is_congested(Instant::now())
+    }
+
     /// Whether the replies of a majority are delayed, although they may not be late yet.
+    #[cfg(any(feature = "etcd", feature = "postgres"))]
     pub(crate) fn is_delayed(&self) -> bool {
         let delayed = self.0.paths.iter().filter(|path| path.lock().is_delayed());
         delayed.count() >= quorum(self.0.paths.len())

@@ -130,6 +130,7 @@ impl Path {
     }
 
     /// Whether the latest rounds took longer than they do on an idle system.
+    #[cfg(any(feature = "etcd", feature = "postgres"))]
     pub(super) fn is_delayed(&self) -> bool {
         let fastest = self.fastest.unwrap_or_default();
         let round_trip = self.longer.unwrap_or(fastest);

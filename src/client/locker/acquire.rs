@@ -118,8 +118,9 @@ impl Locker {
     /// # Waiting
     ///
     /// A client queues at most 100 tasks per lock on the servers, or four on a store other than
-    /// memory, and about eight while the servers' replies are delayed. Further tasks queue locally.
-    /// If they time out there, they return `Contended`, or `NoQuorum` if the client is not [ready](Self::is_ready).
+    /// memory, and about eight on busy Redis or etcd servers. Further tasks queue locally.
+    /// If they time out there, they return `Contended`, or `NoQuorum` in an overload or if
+    /// the client is not [ready](Self::is_ready).
     ///
     /// On Redis, a paused waiter can still receive one hand-off within 5 s of its last request,
     /// which blocks the lock for one TTL. With raw keys or without the ACL permissions for queues,

@@ -250,8 +250,8 @@ impl Locker {
     /// An outage does not skip the work: while too few nodes are available, the call retries until
     /// the client's [`wait_timeout`](crate::LockerBuilder::wait_timeout), as `run` does.
     ///
-    /// A client's concurrent calls for one name share their requests, so any number of them is
-    /// cheap. A call is only skipped if the lock was held or contested after the call began.
+    /// If a client has many concurrent calls for one name, they share their requests.
+    /// A call is only skipped if the lock was held or contested after the call began.
     ///
     /// # Errors
     ///

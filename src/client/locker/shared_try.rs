@@ -3,9 +3,11 @@
 //! Many simultaneous tries keep splitting the votes, and in an overload, each only starts when its
 //! caller is about to give up. Therefore:
 //!
-//! 1. One call of the client has the *turn*, and tries the lock, including any tie-breaks.
+//! 1. A few calls try at once, because waiting would double their latency. Beyond that, and for as long as
+//!    any call waits, only the one that has the *turn* tries the lock, including any tie-breaks.
 //! 2. If it acquires the lock, all current calls are skipped. If it is refused, so are the calls that
 //!    began before its try. The youngest of the others gets the turn, because it has the most time left.
+//!    If a turn is cancelled, an older call that has outlived it is the more patient one, and goes first.
 //! 3. A call takes over a turn that lasts too long, because its holder may no longer be polled.
 //! 4. Errors are never shared. A call makes its own try if there has been no verdict for most of its
 //!    wait, or as soon as another has failed for a reason other than its deadline.
@@ -23,12 +25,14 @@ use crate::{
     types::{AcquireError, Key},
 };
 
+/// How many tries may be in flight before calls wait for the turn.
+const MAX_UNSHARED: usize = 8;
 /// When a turn is taken over. This doubles with each takeover, so that an outage leaves few tries.
 const FIRST_TAKEOVER: Duration = Duration::from_millis(100);
 /// Exceeds the longest pause of the throttle.
 const LAST_TAKEOVER: Duration = Duration::from_millis(3_200);
-/// How long the other calls leave a turn to the youngest, which may have been cancelled.
-const YOUNGEST_FIRST: Duration = Duration::from_millis(10);
+/// How long a call leaves the turn to those that go first, which may have been cancelled.
+const PRECEDENCE: Duration = Duration::from_millis(5);
 /// A call keeps this much of its wait for its own try, or half if that is less. A request to an
 /// unresponsive server then still ends by the deadline.
 const OWN_TRY: Duration = Duration::from_secs(5);
@@ -77,6 +81,8 @@ enum Step {
 /// The state of one group. Its calls are numbered from 1, in the order in which they began.
 struct Turns {
     calls: usize,
+    /// How many of them have started their tries.
+    tries: usize,
     youngest: u64,
     /// The calls up to this number are skipped.
     skipped: u64,
@@ -87,6 +93,8 @@ struct Turns {
     /// The call that has the turn, and for how long it may keep it.
     holder: Option<(u64, Duration)>,
     next_turn: Instant,
+    /// If the latest turn was abandoned, the youngest call that had preceded it.
+    abandoned_after: Option<u64>,
     /// Notifies the waiting calls of each outcome. Most groups have none.
     outcomes: Option<watch::Sender<()>>,
 }
@@ -95,12 +103,14 @@ impl Turns {
     fn new(now: Instant) -> Self {
         Self {
             calls: 0,
+            tries: 0,
             youngest: 0,
             skipped: 0,
             refused_at: now,
             dismissed: 0,
             holder: None,
             next_turn: now,
+            abandoned_after: None,
             outcomes: None,
         }
     }
@@ -111,8 +121,14 @@ impl Turns {
             return Step::Skip;
         }
 
-        let delay = if number == self.youngest { Duration::ZERO } else { YOUNGEST_FIRST };
-        let turn_at = later(self.next_turn, delay);
+        let is_only_waiting = self.calls == self.tries.saturating_add(1);
+        if is_only_waiting && self.tries < MAX_UNSHARED {
+            self.holder = Some((number, FIRST_TAKEOVER));
+            self.next_turn = later(now, FIRST_TAKEOVER);
+            return Step::Try;
+        }
+
+        let turn_at = later(self.next_turn, PRECEDENCE.saturating_mul(self.rank(number)));
         if now >= turn_at {
             let limit = self.holder.map_or(FIRST_TAKEOVER, |(_, limit)| limit.saturating_mul(2));
             let limit = limit.min(LAST_TAKEOVER);
@@ -128,11 +144,23 @@ impl Turns {
         Step::WaitUntil(turn_at.min(own_try))
     }
 
+    /// The calls of rank 0 go first.
+    fn rank(&self, number: u64) -> u32 {
+        match self.abandoned_after {
+            Some(preceding) if number <= preceding => 0,
+            Some(_) if number == self.youngest => 1,
+            None if number == self.youngest => 0,
+            Some(_) | None => 2,
+        }
+    }
+
     /// Records the outcome of a try that started after the calls up to `preceding` had begun.
     fn end_try(&mut self, number: u64, preceding: u64, outcome: Outcome, now: Instant) {
+        self.tries = self.tries.saturating_sub(1);
         let had_turn = self.holder.take_if(|(holder, _)| *holder == number).is_some();
         if had_turn {
             self.next_turn = now;
+            self.abandoned_after = matches!(outcome, Outcome::Abandoned).then_some(preceding);
         }
 
         let before = (self.skipped, self.dismissed);
@@ -187,7 +215,10 @@ impl<'a> Call<'a> {
         let turns = groups.get_mut(&self.group)?;
         match turns.step(self.number, patience, Instant::now()) {
             Step::Skip => {}
-            Step::Try => self.preceding = Some(turns.youngest),
+            Step::Try => {
+                turns.tries = turns.tries.saturating_add(1);
+                self.preceding = Some(turns.youngest);
+            }
             Step::WaitUntil(at) => {
                 return Some((at, turns.outcomes.get_or_insert_default().subscribe()));
             }

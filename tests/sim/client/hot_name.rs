@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use crate::{
-    fixture::{connect, new_cluster, process, set_round_trip},
+    fixture::{connect, new_cluster},
     support::timing::{HOUR, MS, SECS},
 };
 
@@ -149,36 +149,55 @@ async fn try_run_with_a_short_wait_runs_again_after_a_stall() {
     service.assert_work_runs(4 * CAPACITY, HOUR).await;
 }
 
-/// Returns how many of 50 waiters are on the servers once the round trip has risen to `round_trip`.
-async fn waiters_on_the_servers(round_trip: u64) -> usize {
+/// Returns a client whose latest replies were late, and a holder of the lock `hot`.
+async fn client_after_a_stall() -> (Locker, Locker, LockGuard) {
     let cluster = new_cluster(1);
-    let holder = connect(&cluster).await;
+    let (locker, holder) = (connect(&cluster).await, connect(&cluster).await);
     let guard = holder.acquire("hot").await.unwrap();
-    let (process, locker) = process(&cluster).await;
     locker.acquire("first").await.unwrap().release().await.unwrap();
-    set_round_trip(&cluster, &process, round_trip);
-    locker.acquire("second").await.unwrap().release().await.unwrap();
 
+    cluster.freeze(0);
+    let thaw = async {
+        sleep(MS(500)).await;
+        cluster.thaw(0);
+    };
+    tokio::join!(locker.acquire("second"), thaw).0.unwrap().release().await.unwrap();
+    (locker, holder, guard)
+}
+
+#[tokio::test(start_paused = true)]
+async fn few_waiters_queue_on_busy_servers_and_all_keep_their_order() {
+    let (locker, holder, guard) = client_after_a_stall().await;
+    let on_servers = async || holder.holders_with_prefix("hot").await.unwrap()[0].1.waiters();
+
+    // Thirty arrive during the overload, and thirty after it.
     let order = AtomicUsize::new(0);
-    let waiters = join_all((0..50).map(async |number| {
-        sleep(MS(number as u64)).await;
+    let waiters = join_all((0..60).map(async |number| {
+        sleep(MS(number as u64) + if number < 30 { SECS(0) } else { SECS(10) }).await;
         let guard = locker.acquire("hot").await.unwrap();
         assert_eq!(order.fetch_add(1, Relaxed), number);
         guard.release().await.unwrap();
     }));
     let count = async {
         sleep(SECS(2)).await;
-        let holders = holder.holders_with_prefix("hot").await.unwrap();
-        set_round_trip(&cluster, &process, 2);
+        assert_eq!(on_servers().await, Some(8));
+        sleep(SECS(10)).await;
+        assert_eq!(on_servers().await, Some(38));
         drop(guard);
-        holders[0].1.waiters().unwrap()
     };
-    tokio::join!(waiters, count).1
+    tokio::join!(waiters, count);
 }
 
 #[tokio::test(start_paused = true)]
-async fn few_waiters_queue_on_delayed_servers_and_all_keep_their_order() {
-    assert_eq!(waiters_on_the_servers(60).await, 50);
-    let waiters = waiters_on_the_servers(190).await;
-    assert!((8..=16).contains(&waiters), "{waiters}");
+async fn waiter_that_gets_no_turn_on_busy_servers_names_the_overload() {
+    let (locker, _holder, _guard) = client_after_a_stall().await;
+    let mut ahead = JoinSet::new();
+    for locker in vec![locker.clone(); 8] {
+        ahead.spawn(async move { locker.acquire("hot").await });
+    }
+    sleep(MS(100)).await;
+
+    let impatient = locker.with_options(LockOptions::new().wait_timeout(MS(100)));
+    let error = impatient.acquire("hot").await.unwrap_err();
+    assert!(error.is_no_quorum() && error.to_string().contains("overloaded"), "{error}");
 }

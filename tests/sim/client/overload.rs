@@ -168,7 +168,7 @@ async fn overload_logs_one_warning_per_minute_and_hides_no_outage() {
     assert_eq!(overloads(), 2);
 
     cluster.crash(0);
-    load.offer(5, 6).await;
+    load.offer(5, 2).await;
     assert!(logs.messages().iter().any(|text| text.contains("too few nodes are voting")));
 }
 

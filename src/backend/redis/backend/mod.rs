@@ -361,6 +361,10 @@ impl Locks for RedisBackend {
         })
     }
 
+    fn is_busy(&self) -> bool {
+        self.quorum.throttle.is_congested()
+    }
+
     fn max_fan_out(&self) -> usize {
         self.quorum.max_fan_out
     }

@@ -73,8 +73,13 @@ pub(crate) async fn acquire(
         let turn = if params.may_queue {
             // Protocol v1 waiters do not queue, so they may need a head start after this client's release.
             quorum.legacy_yield.wait(key).await;
-            let turn = queue_entry.server_turn(left, || quorum.throttle.is_delayed()).await;
-            Some(turn.ok_or_else(|| locally_contended(quorum, key, called))?)
+            let is_busy = || quorum.throttle.is_congested();
+            match queue_entry.adaptive_turn(left, is_busy).await {
+                // The calls ahead may not have reached the nodes either, so the lock may be free.
+                None if is_busy() => return Err(quorum.overloaded(key, called)),
+                None => return Err(locally_contended(quorum, key, called)),
+                turn => turn,
+            }
         } else {
             // This caller waits for an outage to end, but not for a holder.
             None

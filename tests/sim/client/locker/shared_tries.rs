@@ -1,6 +1,6 @@
 //! Concurrent calls of `try_run` and `once` for one name, in one client.
 
-use std::{convert::Infallible, future::pending, pin::pin, time::Duration};
+use std::{convert::Infallible, time::Duration};
 
 use futures::{
     FutureExt,
@@ -27,13 +27,20 @@ fn waiting(locker: &Locker, wait: Duration) -> Locker {
     locker.with_options(LockOptions::new().wait_timeout(wait))
 }
 
+/// Returns calls that are not polled again, and whose tries make later calls wait for the turn.
+fn crowd(locker: &Locker) -> Vec<impl Future> {
+    let mut calls: Vec<_> = (0..8).map(|_| Box::pin(locker.try_run("r", succeed))).collect();
+    assert!(calls.iter_mut().all(|call| call.now_or_never().is_none()));
+    calls
+}
+
 async fn try_after(delay: Duration, locker: &Locker) -> Result<Option<u32>, RunError> {
     sleep(delay).await;
     locker.try_run("r", succeed).await
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_calls_share_two_tries() {
+async fn many_calls_share_their_tries() {
     let (cluster, locker) = distant_client(3).await;
     let _held = connect(&cluster).await.acquire("r").await.unwrap();
     sleep(MS(100)).await;
@@ -44,7 +51,7 @@ async fn many_calls_share_two_tries() {
     let job = async |_: &mut _| Ok::<_, Infallible>(());
     let results = join_all((0..500).map(|_| locker.once("r", HOUR, job))).await;
     assert_eq!(results, vec![Ok(Once::Running); 500]);
-    assert!(cluster.operations() - before < 100, "{}", cluster.operations() - before);
+    assert!(cluster.operations() - before < 200, "{}", cluster.operations() - before);
 }
 
 #[tokio::test(start_paused = true)]
@@ -58,7 +65,8 @@ async fn call_after_a_release_is_not_skipped_by_an_earlier_refusal() {
         held.release().await.unwrap();
         locker.try_run("r", succeed).await
     };
-    assert_eq!(join(locker.try_run("r", succeed), later).await, (Ok(None), Ok(Some(7))));
+    let earlier = join_all((0..8).map(|_| locker.try_run("r", succeed)));
+    assert_eq!(join(earlier, later).await, (vec![Ok(None); 8], Ok(Some(7))));
 }
 
 #[tokio::test(start_paused = true)]
@@ -74,13 +82,36 @@ async fn youngest_call_replaces_a_cancelled_one_with_its_own_identity() {
         locker.with_identity(identity).try_run("r", work).await.unwrap()
     };
 
-    let (first, second, third) = tokio::join!(
-        timeout(MS(5), Box::pin(identity_of_holder("first", 0))),
-        identity_of_holder("second", 1),
-        identity_of_holder("third", 2),
+    let (cancelled, older, youngest) = tokio::join!(
+        timeout(MS(5), join_all((0..8).map(|_| identity_of_holder("cancelled", 0)))),
+        join_all((0..2).map(|_| identity_of_holder("older", 1))),
+        identity_of_holder("youngest", 2),
     );
-    assert!(first.is_err());
-    assert_eq!((second, third), (None, Some("third".to_owned())));
+    assert!(cancelled.is_err());
+    assert_eq!((older, youngest), (vec![None; 2], Some("youngest".to_owned())));
+}
+
+#[tokio::test(start_paused = true)]
+async fn few_calls_do_not_wait_for_each_other() {
+    let (cluster, locker) = distant_client(3).await;
+    let _held = connect(&cluster).await.acquire("r").await.unwrap();
+    let calls = (0..50).map(async |number| {
+        sleep(MS(10 * number)).await;
+        timed(locker.try_run("r", succeed)).await
+    });
+    assert_eq!(join_all(calls).await, vec![(Ok(None), MS(2 * ROUND_TRIP)); 50]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_calls_do_not_starve_a_patient_one() {
+    let (cluster, locker) = distant_client(3).await;
+    let _held = connect(&cluster).await.acquire("r").await.unwrap();
+    let impatient = join_all((0..1_000).map(async |number| {
+        sleep(MS(2 * number)).await;
+        timeout(MS(ROUND_TRIP + 5), locker.try_run("r", succeed)).await
+    }));
+    let (_, (result, took)) = join(impatient, timed(try_after(MS(101), &locker))).await;
+    assert!(result == Ok(None) && took < MS(400), "{result:?} after {took:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -130,9 +161,9 @@ async fn call_that_times_out_skips_no_other() {
         sleep(MS(1_500)).await;
         cluster.thaw(0);
     };
-    let (first, second, ()) =
-        tokio::join!(impatient.try_run("r", succeed), try_after(MS(1), &locker), thaw);
-    assert!(first.is_err());
+    let first = join_all((0..8).map(|_| impatient.try_run("r", succeed)));
+    let (first, second, ()) = tokio::join!(first, try_after(MS(1), &locker), thaw);
+    assert!(first.iter().all(Result::is_err));
     assert_eq!(second, Ok(Some(7)));
 }
 
@@ -151,8 +182,7 @@ async fn nested_call_and_job_do_not_wait_for_a_plain_try() {
     let (cluster, locker) = distant_client(1).await;
     let _held = connect(&cluster).await.acquire("r").await.unwrap();
     let outer = locker.acquire("outer").await.unwrap();
-    let mut idle = pin!(locker.try_run("r", async |_| pending::<Result<(), RunError>>().await));
-    assert!(idle.as_mut().now_or_never().is_none());
+    let _idle = crowd(&locker);
 
     let (result, took) = timed(outer.run(locker.try_run("r", succeed))).await;
     assert_eq!((result, took), (Ok(Ok(None)), MS(2 * ROUND_TRIP)));

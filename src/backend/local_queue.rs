@@ -35,9 +35,9 @@ impl Queue {
         let mut withheld = self.withheld.lock();
         let excess = (MAX_WAITERS - MAX_WAITERS_IF_BUSY).saturating_sub(*withheld);
         let mut taken = self.turns.forget_permits(excess);
-        if let Some(turn) = own.split(usize::from(taken < excess)) {
-            taken = taken.saturating_add(turn.num_permits());
-            turn.forget();
+        if let Some(surplus) = own.split(usize::from(taken < excess)) {
+            taken = taken.saturating_add(surplus.num_permits());
+            surplus.forget();
         }
         *withheld = withheld.saturating_add(taken);
     }

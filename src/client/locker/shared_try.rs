@@ -3,8 +3,9 @@
 //! Many simultaneous tries keep splitting the votes, and in an overload, each only starts when its
 //! caller is about to give up. Therefore:
 //!
-//! 1. A few calls try at once, because waiting would double their latency. Beyond that, and for as long as
-//!    any call waits, only the one that has the *turn* tries the lock, including any tie-breaks.
+//! 1. A few calls try at once, because waiting would double their latency. Beyond that, on busy
+//!    servers, and for as long as any call waits, only the one that has the *turn* tries the lock, including
+//!    any tie-breaks.
 //! 2. If it acquires the lock, all current calls are skipped. If it is refused, so are the calls that
 //!    began before its try. The youngest of the others gets the turn, because it has the most time left.
 //!    If a turn is cancelled, an older call that has outlived it is the more patient one, and goes first.
@@ -116,13 +117,20 @@ impl Turns {
     }
 
     /// Decides the next step of a call.
-    fn step(&mut self, number: u64, patience: Patience, now: Instant) -> Step {
+    fn step(
+        &mut self,
+        number: u64,
+        patience: Patience,
+        is_busy: impl FnOnce() -> bool,
+        now: Instant,
+    ) -> Step {
         if number <= self.skipped {
             return Step::Skip;
         }
 
         let is_only_waiting = self.calls == self.tries.saturating_add(1);
-        if is_only_waiting && self.tries < MAX_UNSHARED {
+        let has_room = self.tries == 0 || (self.tries < MAX_UNSHARED && !is_busy());
+        if is_only_waiting && has_room {
             self.holder = Some((number, FIRST_TAKEOVER));
             self.next_turn = later(now, FIRST_TAKEOVER);
             return Step::Try;
@@ -210,10 +218,14 @@ impl<'a> Call<'a> {
     }
 
     /// Returns what to wait for, or `None` once the call is skipped or its try has started.
-    fn advance(&mut self, patience: Patience) -> Option<(Instant, watch::Receiver<()>)> {
+    fn advance(
+        &mut self,
+        patience: Patience,
+        is_busy: impl FnOnce() -> bool,
+    ) -> Option<(Instant, watch::Receiver<()>)> {
         let mut groups = self.tries.0.lock();
         let turns = groups.get_mut(&self.group)?;
-        match turns.step(self.number, patience, Instant::now()) {
+        match turns.step(self.number, patience, is_busy, Instant::now()) {
             Step::Skip => {}
             Step::Try => {
                 turns.tries = turns.tries.saturating_add(1);
@@ -228,7 +240,8 @@ impl<'a> Call<'a> {
 
     async fn wait_for_turn(&mut self, patience: Patience, label: &str) {
         let waiting = Waiting::new(label);
-        while let Some((until, mut outcomes)) = self.advance(patience) {
+        // A call that has had to wait starts no unshared try.
+        while let Some((until, mut outcomes)) = self.advance(patience, || true) {
             timeout_at(until, outcomes.changed()).await.ok();
         }
         if self.preceding.is_some() { waiting.continued() } else { waiting.skipped() }
@@ -274,7 +287,7 @@ impl Locker {
         };
 
         let mut call = Call::begin(&self.shared_tries, group);
-        if call.advance(patience).is_some() {
+        if call.advance(patience, || self.backend_for(name).is_busy()).is_some() {
             Box::pin(call.wait_for_turn(patience, self.context.label(name))).await;
         }
         if call.preceding.is_none() {
@@ -296,6 +309,20 @@ impl Locker {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn second_call_waits_only_if_the_servers_are_busy() {
+        let now = Instant::now();
+        let patience = Patience { since: now, duration: OWN_TRY };
+        let second_call = |is_busy| {
+            let mut turns = Turns { calls: 1, youngest: 1, ..Turns::new(now) };
+            assert_eq!(turns.step(1, patience, || is_busy, now), Step::Try);
+            let mut turns = Turns { calls: 2, youngest: 2, tries: 1, ..turns };
+            turns.step(2, patience, || is_busy, now)
+        };
+        assert_eq!(second_call(false), Step::Try);
+        assert_eq!(second_call(true), Step::WaitUntil(now + FIRST_TAKEOVER));
+    }
 
     #[test]
     fn group_is_removed_with_its_last_call() {

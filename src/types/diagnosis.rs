@@ -63,6 +63,9 @@ impl Diagnosis {
             format!(
                 "is at its connection limit ({cause}): raise that limit, or close other connections"
             )
+        } else if cause.contains("; ") {
+            // The cause ends with a remedy of its own.
+            format!("cannot be reached ({cause})")
         } else {
             format!(
                 "cannot be reached ({cause}): check the server, its address and the credentials"
@@ -88,5 +91,12 @@ mod tests {
             assert!(problem(cause).starts_with("is at its connection limit"), "{cause}");
         }
         assert!(problem("Connection refused").starts_with("cannot be reached"));
+    }
+
+    #[test]
+    fn general_advice_is_given_only_without_a_remedy() {
+        let problem = |cause: &str| Diagnosis::unreachable(String::new(), &cause).problems.concat();
+        assert!(problem("Connection refused").contains("check the server"));
+        assert!(!problem("database is a standby; use the primary").contains("check the server"));
     }
 }

@@ -209,6 +209,9 @@ fn password_without_its_user_name_is_not_advised_again() {
     let output = run(&fleet, &["status", "--config", config.to_str().unwrap()]);
     assert!(stderr(&output).contains("set username"), "{output:?}");
     assert!(!stderr(&output).contains("set password_file"), "{output:?}");
+    let output = run(&fleet, &["doctor", "--config", config.to_str().unwrap()]);
+    assert!(!text(&output.stdout).contains("): check the server"), "{output:?}");
+    assert!(!text(&output.stdout).contains("with the password)"), "{output:?}");
 }
 
 #[test]
@@ -216,6 +219,8 @@ fn job_without_a_schedule_is_pointed_to_its_reset() {
     let fleet = Fleet::start(1);
     assert!(run(&fleet, &["run", "--once-per", "1h", "report", "true"]).status.success());
     let output = run(&fleet, &["jobs", "run", "report"]);
-    assert!(stderr(&output).contains("jobs reset"), "{output:?}");
+    assert!(stderr(&output).contains("jobs reset NAME"), "{output:?}");
+    let output = run(&fleet, &["jobs", "pause", "report"]);
+    assert!(!stderr(&output).contains("jobs reset"), "{output:?}");
     assert!(run(&fleet, &["jobs", "reset", "report"]).status.success());
 }

@@ -154,6 +154,7 @@ async fn whitespace_around_a_password_is_named() {
     {
         let error = connect_error(&format!("redis://:{password}@{}", server.addr())).await;
         assert_eq!(error.contains("whitespace"), is_named, "{error}");
+        assert_eq!(error.contains("give a user name"), !is_named, "{error}");
         assert!(!error.contains("hunter"), "{error}");
     }
 }

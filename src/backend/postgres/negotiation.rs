@@ -75,7 +75,8 @@ pub(super) async fn open(
 
 /// Returns whether the session is read-only. Fails on a standby. Polling `connection` performs the client's I/O.
 async fn check_read_only(client: &Client, connection: impl Future) -> Result<bool, Refusal> {
-    let query = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::bool";
+    // The comment makes Pgpool-II send the query to the primary, whatever its lists of functions say.
+    let query = "/*NO LOAD BALANCE*/ SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::bool";
     let unavailable =
         |cause: &str| Refusal { cause: cause.to_owned(), progress: Progress::Accepted };
     let response = tokio::select! {

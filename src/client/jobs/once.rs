@@ -205,7 +205,10 @@ impl Locker {
     /// let mut timer = tokio::time::interval(day);
     /// loop {
     ///     timer.tick().await;
-    ///     locker.once_per("nightly report", day, async |_guard| report().await).await?;
+    ///     let result = locker.once_per("nightly report", day, async |_guard| report().await).await;
+    ///     if let Err(error) = result {
+    ///         eprintln!("nightly report: {error}");
+    ///     }
     /// }
     /// # }
     /// ```

@@ -28,8 +28,8 @@ pub enum OptionsError {
     /// The TTL exceeds [`max_ttl`](crate::LockerBuilder::max_ttl).
     #[error(
         "TTL {ttl:?} exceeds max_ttl {max_ttl:?}; use a shorter TTL (held locks are renewed automatically), \
-         or raise max_ttl in every program and config file, at the cost that a Redis server then grants no locks for {ttl:?} after \
-         every restart or failover"
+         or raise max_ttl in every program and config file (on Redis, a server then grants no locks for {ttl:?} after \
+         every restart or failover)"
     )]
     TtlTooLong {
         /// The requested TTL.

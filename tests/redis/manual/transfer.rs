@@ -68,6 +68,20 @@ async fn transfer_to_a_missing_account_changes_nothing() {
     assert_eq!((server.get("{ledger}:7"), server.get("{ledger}:9")), (Some("100".into()), None));
 }
 
+#[tokio::test]
+async fn transfer_with_a_fractional_balance_changes_nothing() {
+    let server = Server::start();
+    let redis = FenceConnection::new(&server.url()).unwrap().timeout(LIMIT);
+    for [from, to] in [["100.5", "100"], ["100", "100.5"]] {
+        server.set_raw("{ledger}:7", from, None);
+        server.set_raw("{ledger}:9", to, None);
+
+        transfer(&redis, FencingToken::new(1)).await.unwrap_err();
+        assert_eq!(server.get("{ledger}:7").unwrap(), from);
+        assert_eq!(server.get("{ledger}:9").unwrap(), to);
+    }
+}
+
 #[test]
 #[ignore = "slow"]
 fn example_rejects_the_paused_holder() -> Result<(), Box<dyn Error>> {

@@ -1,12 +1,13 @@
 /// Returns `false` if the balance is too low. `token` comes from the lock `ledger`.
 async fn transfer(redis: &FenceConnection, token: FencingToken) -> Result<bool, WriteError> {
     let script = FencedScript::new(
-        "local balance = redis.call('GET', KEYS[1])
-         if not balance or not redis.call('GET', KEYS[2]) then
+        "if redis.call('EXISTS', KEYS[1], KEYS[2]) < 2 then
              return redis.error_reply('no such account')
          end
          if tonumber(ARGV[1]) < 0 then return redis.error_reply('negative amount') end
-         if tonumber(balance) < tonumber(ARGV[1]) then return 0 end
+         -- Unlike GET, this fails for a balance that is not an integer.
+         local balance = redis.call('INCRBY', KEYS[1], 0)
+         if balance < tonumber(ARGV[1]) then return 0 end
          redis.call('INCRBY', KEYS[2], ARGV[1])
          redis.call('DECRBY', KEYS[1], ARGV[1])
          return 1",

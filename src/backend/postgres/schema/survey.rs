@@ -38,7 +38,8 @@ impl Survey {
         if let Some(tables) = &self.dropped_tables {
             return Some(format!(
                 "the schema quorumlock has lost tables ({tables}), as after a generated migration: stop all clients, \
-                 run DROP SCHEMA quorumlock CASCADE, and exclude the schema from that tool"
+                 run DROP SCHEMA quorumlock CASCADE, which also deletes the job records, settings and grants, \
+                 and exclude the schema from that tool"
             ));
         }
         if self.revision.is_some() || self.can_change() {

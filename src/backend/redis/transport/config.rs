@@ -165,8 +165,8 @@ impl Kind {
 fn parse(text: &str) -> Result<Endpoint, String> {
     let (scheme, rest) = split_scheme(text).ok_or(if text.contains("://") {
         "the URL must start with its scheme; remove any quotes, variable name or command before it"
-    } else if text.starts_with('/') {
-        "no scheme; for a Unix socket, write redis+unix:// before the path"
+    } else if text.starts_with(['/', '.']) {
+        "no scheme; for a Unix socket, write redis+unix:// before its absolute path"
     } else {
         "no scheme, such as rediss:// (redis:// without TLS)"
     })?;
@@ -591,6 +591,8 @@ mod tests {
 
     #[test]
     fn bare_path_is_pointed_to_the_scheme_for_sockets() {
-        assert!(parse("/run/redis.sock").is_err_and(|reason| reason.contains("redis+unix://")));
+        for path in ["/run/redis.sock", "./redis.sock"] {
+            assert!(parse(path).is_err_and(|reason| reason.contains("redis+unix://")), "{path}");
+        }
     }
 }

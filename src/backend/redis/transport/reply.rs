@@ -26,6 +26,7 @@ const PROTECTED_MODE: &str = "the server is in protected mode, and accepts only 
     default user a password with requirepass, and add credentials to the URL";
 const SOCKET_PERMISSION: &str = "for a Unix socket, give this user access to it and its directory, as with \
     the server's unixsocketperm and group";
+const MISSING_USER: &str = "for an ACL user, give a user name with the password";
 const WHITESPACE: &str = "the password starts or ends with whitespace, which is not trimmed";
 
 /// Converts a key's value to text. Other lock libraries store random bytes, and escaping keeps their
@@ -147,11 +148,12 @@ pub(super) fn not_connected(
 
 fn rejected_handshake(reply: &str, sent: Option<&Credentials>) -> NodeFailure {
     let reason = without_password(reply, sent);
-    let has_whitespace = sent.is_some_and(|sent| sent.password.trim() != sent.password);
-    if has_whitespace && reply.contains("WRONGPASS") {
-        return unfit(format!("{}; {WHITESPACE}", reason.trim_end_matches('.')));
-    }
-    unfit(reason)
+    let advice = match sent.filter(|_| reply.contains("WRONGPASS")) {
+        Some(sent) if sent.password.trim() != sent.password => WHITESPACE,
+        Some(sent) if sent.username.is_none() => MISSING_USER,
+        Some(_) | None => return unfit(reason),
+    };
+    unfit(format!("{}; {advice}", reason.trim_end_matches('.')))
 }
 
 /// Whether a result of [`io_message`] means that the peer closed the connection.

@@ -91,7 +91,8 @@ pub(super) fn of_statement(error: Error) -> StoreError {
     match number(&error) {
         Some(_) if is_denied(&error) => StoreError::rejected(format!(
             "{message}; grant SELECT, INSERT, UPDATE and DELETE on quorumlock_entries and quorumlock_state, \
-             and either grant CREATE, or run the output of `quorumlock schema` (MySqlStore::SCHEMA) as a migration"
+             and either grant CREATE, or run the output of `quorumlock schema` (MySqlStore::SCHEMA) as a migration; \
+             if the tables were dropped, stop all clients first"
         )),
         Some(NO_DATABASE) => {
             StoreError::rejected("no database is selected; add one, as in mysql://host/app")

@@ -13,7 +13,7 @@ use crate::{
         failure::Failure,
         show::{printable, show, write},
     },
-    settings::servers::Fleet,
+    settings::{config::explain, servers::Fleet},
 };
 
 /// How long to wait for a node whose state is not known yet.
@@ -164,7 +164,8 @@ pub(crate) async fn doctor(fleet: &Fleet, format: Format) -> Result<End, Failure
 /// Returns a line for each problem and each warning, prefixed with the server's address.
 fn problems_and_warnings(node: &Diagnosis) -> impl Iterator<Item = String> {
     let server = node.master.as_ref().unwrap_or(&node.address);
-    let problems = node.problems.iter().map(move |problem| format!("{server}: {problem}"));
+    let problems =
+        node.problems.iter().map(move |problem| format!("{server}: {}", explain(problem)));
     let warnings = node.warnings.iter().map(move |warning| format!("{server}: warning: {warning}"));
     problems.chain(warnings)
 }

@@ -54,7 +54,8 @@ impl Control {
 
     fn failure(self, name: &str, error: &JobError) -> Failure {
         let JobError::Acquire(error) = error else {
-            return Failure::new(End::Exited(1), &unknown(name));
+            let advice = if matches!(self, Self::Run) { UNSCHEDULED } else { "" };
+            return Failure::new(End::Exited(1), &(unknown(name) + advice));
         };
 
         let verb = match self {
@@ -277,10 +278,9 @@ async fn remove(fleet: &Fleet, name: &str, wait: Duration, as_json: bool) -> Res
     Ok(End::Exited(u8::from(!existed)))
 }
 
+const UNSCHEDULED: &str = ". A job of `run --once-per` or `once` has no schedule: \
+    `quorumlock jobs reset NAME` lets its next call run it";
+
 fn unknown(name: &str) -> String {
-    format!(
-        "no job named {} is scheduled; `quorumlock jobs` lists the jobs. A job of `run --once-per` or `once` has no \
-         schedule: `quorumlock jobs reset` lets its next call run it",
-        printable(name)
-    )
+    format!("no job named {} is scheduled; `quorumlock jobs` lists the jobs", printable(name))
 }

@@ -84,13 +84,13 @@ fn with_advice(error: &str) -> String {
     } else if error.starts_with("ERR unknown command") {
         "; the server or a proxy has disabled or renamed that command"
     } else if ErrorCode::of(error) == Some(ErrorCode::NoAuth) {
-        " If the server's default user is disabled, give a user name with the password"
+        "; if the server's default user is disabled, give a user name with the password"
     } else if is_migration(error) {
         "; locks cannot be acquired or released until the slot migration finishes"
     } else {
-        ""
+        return error.to_owned();
     };
-    format!("{error}{advice}")
+    format!("{}{advice}", error.trim_end_matches('.'))
 }
 
 /// Classifies a failed connection attempt: *unfit* if the configuration must change, and

@@ -48,7 +48,7 @@ async fn print_status(survey: &Survey, observer: Option<&Locker>, format: Format
     let can_lock = matches!(survey.can_lock, Ok(true));
     let rows = survey.nodes.iter().map(|node| {
         let votes = node.state == NodeState::Voting;
-        json!({ "node": node.node.as_str(), "votes": votes, "state": node.state.to_string() })
+        json!({ "node": node.node.as_str(), "votes": votes, "state": explain(&node.state) })
     });
     let refusal = survey.can_lock.as_ref().err().map(|failure| &failure.why);
     // Whether the job records have been copied to all nodes, as a JSON keyword and as text.
@@ -205,6 +205,6 @@ fn row(node: &Diagnosis, state: &NodeState, as_json: bool) -> Value {
         "to_do": node.problems,
         "warnings": node.warnings,
         "votes": *state == NodeState::Voting,
-        "state": state.to_string(),
+        "state": explain(state),
     })
 }

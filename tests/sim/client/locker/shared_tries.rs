@@ -15,6 +15,8 @@ use crate::{
 };
 
 const ROUND_TRIP: u64 = 20;
+/// When a call takes over the turn from one that is not polled.
+const FIRST_TAKEOVER: Duration = Duration::from_millis(100);
 
 async fn distant_client(nodes: usize) -> (SimCluster, Locker) {
     let cluster = new_cluster(nodes);
@@ -58,15 +60,16 @@ async fn many_calls_share_their_tries() {
 async fn call_after_a_release_is_not_skipped_by_an_earlier_refusal() {
     let (cluster, locker) = distant_client(1).await;
     let held = connect(&cluster).await.acquire("r").await.unwrap();
+    let _crowd = crowd(&locker);
 
     // A try takes two round trips, and the second reply is on its way back during the release.
     let later = async {
-        sleep(MS(ROUND_TRIP + ROUND_TRIP / 2 + 1)).await;
+        sleep(FIRST_TAKEOVER + MS(ROUND_TRIP + ROUND_TRIP / 2 + 1)).await;
         held.release().await.unwrap();
         locker.try_run("r", succeed).await
     };
-    let earlier = join_all((0..8).map(|_| locker.try_run("r", succeed)));
-    assert_eq!(join(earlier, later).await, (vec![Ok(None); 8], Ok(Some(7))));
+    let earlier = locker.try_run("r", succeed);
+    assert_eq!(join(earlier, later).await, (Ok(None), Ok(Some(7))));
 }
 
 #[tokio::test(start_paused = true)]

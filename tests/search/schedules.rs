@@ -9,8 +9,8 @@ use std::{
 };
 
 use quorumlock::conformance::chaos::{
-    self, Entry, Event, Finding, History, Plan, Recipe, Rule, SECOND, Summary, micros,
-    workload::Dice,
+    self, Call, Entry, Event, Finding, History, Outcome, Plan, Recipe, Rule, SECOND, Summary,
+    micros, workload::Dice,
 };
 
 use crate::{
@@ -251,6 +251,25 @@ fn partitions_slow_down_while_a_store_refuses_requests() {
     assert!(report.history.plan.recipes.contains(&Recipe::Partitions));
     assert!(report.history.to_json_lines().contains("Refusal"));
     report.assert_no_violation();
+}
+
+/// As a second grant, an extension would meet an excused overlap again, but without its excuse.
+#[tokio::test(start_paused = true)]
+async fn extension_is_not_recorded_as_a_grant() {
+    let plan = Plan { recipes: vec![Recipe::TryAcquire], ..Plan::draw(0, &[]) };
+    let redis = Redis::new(&plan);
+    let history = chaos::run(&redis, &redis.processes, &plan).await;
+
+    let successes = |expected| {
+        let is_success = |entry: &&Entry| matches!(entry.event, Event::Returned { call, outcome: Outcome::Ok, .. } if call == expected);
+        history.entries.iter().filter(is_success).count()
+    };
+    let name = plan.lock(Recipe::TryAcquire);
+    let is_grant =
+        |entry: &&Entry| matches!(&entry.event, Event::Granted { lock, .. } if *lock == name);
+    let grants = history.entries.iter().filter(is_grant).count();
+    assert!(successes(Call::Extend) > 0);
+    assert_eq!(grants, successes(Call::Acquire(Recipe::TryAcquire)));
 }
 
 #[tokio::test(start_paused = true)]

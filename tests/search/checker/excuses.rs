@@ -226,7 +226,7 @@ fn node_that_missed_two_renewals_cannot_replace_a_stalled_one() {
     scene(down, stalled, 28_900).violates(&[]);
 
     let missed_one_renewal = scene((17_000, 20_000), stalled, 28_900);
-    let was_readmitted = scene((12_000, 16_500), stalled, 28_900);
+    let was_readmitted = scene((3_000, 7_500), stalled, 28_900);
     let stalled_briefly = scene(down, (25_000, 60_000), 28_900);
     let was_still_valid = scene(down, stalled, 27_500);
     let was_up = renewed_until(3, 19_000).fault(down, &[2], &[Quarantine]);

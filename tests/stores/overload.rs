@@ -148,3 +148,19 @@ async fn try_does_not_pass_a_waiter_for_its_name() {
     let (_others, first, later) = tokio::join!(biased; others, locker.acquire("shared"), later);
     assert!(first.is_ok() && later.unwrap_err().is_contended());
 }
+
+#[tokio::test(start_paused = true)]
+async fn waiters_for_one_name_keep_their_order_while_callers_give_up() {
+    let (_store, locker) = Limited::connect(SHAPE).await;
+    let others = join_all((0..400).map(async |number| locker.acquire(&number.to_string()).await));
+    let waiters = async {
+        // For an eighth of this time afterwards, the newest calls start first.
+        timeout(MS(800), locker.acquire("cancelled")).await.unwrap_err();
+        tokio::select! {
+            biased;
+            first = locker.acquire("shared") => drop(first.unwrap()),
+            _ = locker.acquire("shared") => panic!("the second waiter has passed the first"),
+        }
+    };
+    tokio::join!(biased; others, waiters);
+}

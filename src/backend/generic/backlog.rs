@@ -4,7 +4,8 @@
 //!
 //! - Urgent operations get every fourth turn, because most of them can only wait for 3 s.
 //! - While callers give up, the first operation is about to be cancelled too, and its work would be
-//!   wasted. The newest one starts instead. No operation is passed once it has outlasted those callers.
+//!   wasted. The newest one starts instead, until the first has outlasted those callers. The reserved
+//!   turns can always pass it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -131,8 +131,7 @@ pub(crate) struct Reset {
 /// It detects such a lock if a node stores it or a connected client reports it. A lost lock counts
 /// until its last validity ends or its guard is dropped. The check of Redis nodes needs the +scan
 /// ACL permission, and is skipped without it. If the nodes have lost the key, the command cannot
-/// detect a holder that is cut off or older than 0.1.3. It never detects the locks of other
-/// libraries.
+/// detect a holder that is cut off. It never detects the locks of other libraries.
 ///
 /// On Redis, a quorum must be reachable, and the command waits for all of --ttl. Afterwards, run
 /// BGSAVE on servers that persist only snapshots, because the next snapshot can be an hour away.

@@ -84,9 +84,9 @@ pub(crate) enum JobsAction {
     /// Times are in UTC. Exits with status 1 if NAME is not a scheduled job. On Redis, this
     /// requires the +scan ACL permission unless NAME is given.
     ///
-    /// The outcome is running, succeeded, failed, interrupted, or unknown for a client older than
-    /// 0.1.3. A next run in the past means that a run is in progress, that the job is waiting for
-    /// its jitter, or that no machine schedules the job.
+    /// The outcome is running, succeeded, failed, interrupted, or unknown if none was recorded.
+    /// A next run in the past means that a run is in progress, that the job is waiting for its
+    /// jitter, or that no machine schedules the job.
     ///
     /// JSON fields for each job: job, schedule, next_run, paused, run_requested, last_start,
     /// duration_ms, outcome, host and last_error. Times are RFC 3339, and unknown values are null.
@@ -96,8 +96,7 @@ pub(crate) enum JobsAction {
     },
     /// Stop all machines from starting a scheduled job
     ///
-    /// A run in progress continues. Clients older than 0.1.3 ignore the pause. Exits with status 1
-    /// if NAME is not a scheduled job.
+    /// A run in progress continues. Exits with status 1 if NAME is not a scheduled job.
     Pause {
         /// Name of the job
         name: String,
@@ -114,8 +113,7 @@ pub(crate) enum JobsAction {
     /// A machine that schedules the job starts the run within 5 s, or after the run in progress.
     /// This does not wait for it. If the latest scheduled run is due, was missed or has failed, and
     /// can still start, this is that run. Otherwise it is an extra run, which is not retried. The
-    /// request expires after a day, and clients older than 0.1.3 ignore it. Exits with status 1 if
-    /// NAME is not a scheduled job.
+    /// request expires after a day. Exits with status 1 if NAME is not a scheduled job.
     Run {
         /// Name of the job
         name: String,

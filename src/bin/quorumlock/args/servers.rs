@@ -41,7 +41,7 @@ pub(crate) struct Servers {
     ///
     /// This option overrides the variable and the config file's key_prefix. The variable is refused
     /// if it is empty or differs from the config file's key_prefix, because a run with the wrong
-    /// prefix would not exclude the others. Versions before 0.1.6 ignore the variable.
+    /// prefix would not exclude the others.
     #[arg(long, value_name = "PREFIX", global = true)]
     pub(crate) key_prefix: Option<String>,
     /// Declare that the servers have been used before, so that empty ones count as restarted

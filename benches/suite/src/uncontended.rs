@@ -23,12 +23,14 @@ pub struct Load {
     pub tasks: usize,
 }
 
-pub const LOADS: [Load; 5] = [
+pub const LOADS: [Load; 7] = [
     Load { nodes: 1, clients: 1, tasks: 64 },
     Load { nodes: 1, clients: 1, tasks: 640 },
+    Load { nodes: 1, clients: 50, tasks: 50 },
     Load { nodes: 3, clients: 1, tasks: 64 },
     Load { nodes: 3, clients: 4, tasks: 64 },
     Load { nodes: 3, clients: 4, tasks: 640 },
+    Load { nodes: 3, clients: 50, tasks: 50 },
 ];
 pub const KINDS: [Kind; 4] = [Kind::Ours, Kind::Previous, Kind::Acquire, Kind::Rslock];
 

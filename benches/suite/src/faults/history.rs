@@ -1,6 +1,7 @@
 //! Records the critical sections of one library's clients, and finds what went wrong in them.
 //!
 //! Each section reads a counter when it starts, and writes that value plus one unless it is cancelled.
+//! The same reads and writes also go to a second counter, which is behind a fence.
 
 use std::{
     sync::{Mutex, MutexGuard},
@@ -33,6 +34,7 @@ pub struct History(Mutex<Log>);
 pub struct Outcome {
     pub has_overlap: bool,
     pub lost: usize,
+    pub lost_behind_fence: usize,
     pub failed: usize,
     pub longest_wait: Duration,
 }
@@ -85,6 +87,7 @@ impl History {
         Outcome {
             has_overlap: has_overlap(events),
             lost: lost_updates(events, tokens.len()),
+            lost_behind_fence: lost_updates(&accepted_by_fence(events, tokens), tokens.len()),
             failed: *failed,
             longest_wait: *longest_wait,
         }
@@ -114,6 +117,20 @@ fn has_overlap(events: &[Event]) -> bool {
         }
     }
     false
+}
+
+/// Omits each read and write whose token is lower than an earlier one.
+fn accepted_by_fence(events: &[Event], tokens: &[u64]) -> Vec<Event> {
+    let mut fence = 0;
+    let mut accepted = Vec::new();
+    for event in events {
+        let (Event::Read { section } | Event::Write { section }) = *event else { continue };
+        if tokens[section] >= fence {
+            fence = tokens[section];
+            accepted.push(*event);
+        }
+    }
+    accepted
 }
 
 /// Returns how many writes the counter's final value lacks.
@@ -160,11 +177,16 @@ mod tests {
     }
 
     #[test]
-    fn late_write_loses_an_update() {
-        let history = History::default();
-        let late = history.read(1);
-        history.read(2).write();
-        late.write();
-        assert_eq!(history.outcome(), Outcome { has_overlap: true, lost: 1, ..Outcome::default() });
+    fn late_write_loses_an_update_unless_its_token_is_lower() {
+        for (later_token, lost_behind_fence) in [(2, 0), (1, 1)] {
+            let history = History::default();
+            let late = history.read(1);
+            history.read(later_token).write();
+            late.write();
+
+            let expected =
+                Outcome { has_overlap: true, lost: 1, lost_behind_fence, ..Outcome::default() };
+            assert_eq!(history.outcome(), expected);
+        }
     }
 }

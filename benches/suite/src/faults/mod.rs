@@ -33,6 +33,7 @@ pub const KINDS: [Kind; 3] = [Kind::Ours, Kind::Rslock, Kind::Distributed];
 /// 1 for a trial in which two clients were in their critical sections at once.
 pub const OVERLAP: Metric = Metric::new("overlap", "");
 pub const LOST: Metric = Metric::new("lost updates", "");
+pub const LOST_BEHIND_FENCE: Metric = Metric::new("lost updates behind a fence", "");
 pub const FAILED: Metric = Metric::new("failed updates", "");
 pub const OUTAGE: Metric = Metric::new("longest wait", "s");
 
@@ -89,6 +90,7 @@ fn record(data: &mut Dataset, cell: Cell, outcomes: &[Outcome]) {
     for (kind, outcome) in KINDS.into_iter().zip(outcomes) {
         data.add(NAME, &row, OVERLAP, kind, f64::from(outcome.has_overlap));
         data.add(NAME, &row, LOST, kind, outcome.lost as f64);
+        data.add(NAME, &row, LOST_BEHIND_FENCE, kind, outcome.lost_behind_fence as f64);
         data.add(NAME, &row, FAILED, kind, outcome.failed as f64);
         data.add(NAME, &row, OUTAGE, kind, outcome.longest_wait.as_secs_f64());
     }

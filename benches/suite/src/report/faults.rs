@@ -2,7 +2,7 @@
 
 use crate::{
     dataset::{Dataset, Metric},
-    faults::{self, FAILED, KINDS, LIMIT, LOST, NAME, OUTAGE, OVERLAP},
+    faults::{self, FAILED, KINDS, LIMIT, LOST, LOST_BEHIND_FENCE, NAME, OUTAGE, OVERLAP},
     locker::Kind,
 };
 
@@ -17,7 +17,7 @@ A holder reads a counter, and writes it 6 s later, which is before rslock's firs
 One more trial has no fault, but its work takes 12 s. Each client has one thread, and is frozen by blocking that thread.";
 
 const FENCE: &str = "\
-Only quorumlock issues fencing tokens. A trial fails unless each later holder has a larger one. The counter does not check them; [`docker/chaos`](../docker/README.md#chaos-tests) tests a real fence.";
+Only quorumlock issues fencing tokens. A trial fails unless each later holder has a larger one. The same reads and writes also go to a second counter in the benchmark's memory, whose fence rejects a token that is lower than an earlier one. A rejected update is not lost, because its holder gets an error. [`docker/chaos`](../docker/README.md#chaos-tests) tests a fence on a real server.";
 
 const THIRD_LIBRARY: &str = "\
 distributed-lock-redis runs with `lost_token`, its default timeouts, scaled from its TTL of 30 s, and our retry loop, because it does not wait. \
@@ -26,7 +26,7 @@ With a URL instead of your own fred client, it does not reconnect to a restarted
 pub fn section(data: &Dataset) -> Option<String> {
     let trials = data.of(NAME).next()?.samples.len();
     let legend = format!(
-        "Each cell covers {trials} trials, and shows **the trials with two clients in the critical section / the lost updates / the failed updates / the longest outage**. \
+        "Each cell covers {trials} trials, and shows **the trials with two clients in the critical section / the lost updates / the lost updates behind a fence / the failed updates / the longest outage**. \
          An update fails if it is cancelled, or if it waits for {} s. The outage is the longest wait for a free lock. Under contention, it is the longest wait for that lock, which the end of the trial cuts short. \
          A row is omitted if all its counts are 0 and its outages are below {NOTABLE_OUTAGE_SECONDS} s.",
         LIMIT.as_secs()
@@ -85,10 +85,11 @@ fn longest_outage(data: &Dataset, row: &str, kind: Kind) -> Option<f64> {
 fn results(data: &Dataset, row: &str, kind: Kind) -> Option<String> {
     let overlaps = total(data, row, OVERLAP, kind)?;
     let lost = total(data, row, LOST, kind)?;
+    let fenced = total(data, row, LOST_BEHIND_FENCE, kind)?;
     let failed = total(data, row, FAILED, kind)?;
     let outage = match longest_outage(data, row, kind)? {
         seconds if seconds >= LIMIT.as_secs_f64() => format!(">{}", LIMIT.as_secs()),
         seconds => format!("{seconds:.1}"),
     };
-    Some(format!("{overlaps} / {lost} / {failed} / {outage} s").replace(' ', "\u{a0}"))
+    Some(format!("{overlaps} / {lost} / {fenced} / {failed} / {outage} s").replace(' ', "\u{a0}"))
 }

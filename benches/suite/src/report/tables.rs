@@ -114,6 +114,22 @@ pub const PUBLISHED: &[Table] = &[
         ],
     },
     Table {
+        scenarios: &[uncontended::NAME],
+        title: "Many tasks on loopback, and server CPU",
+        about: "without network delay, a pair measures CPU time. The tasks are spread evenly over the \
+             clients, and a client with one task cannot batch its calls. Ratios compare pairs per second \
+             or the servers' CPU time per pair, for which lower is better. On a quorum, a round ends \
+             before its token counters expire, so it excludes that CPU time.",
+        columns: &[
+            Ours(PAIRS),
+            RUN_VERSUS_RSLOCK,
+            ACQUIRE_VERSUS_RSLOCK,
+            Ours(SERVER_CPU),
+            Ratio("server CPU, `run` × rslock", SERVER_CPU, OURS, RSLOCK),
+            Ratio("server CPU, `acquire` × rslock", SERVER_CPU, ACQUIRE, RSLOCK),
+        ],
+    },
+    Table {
         scenarios: &[round_trips::NAME],
         title: "Round trips per call",
         about: "free locks on one Redis server, timed with a round trip of 40 ms. The figures exclude \
@@ -162,21 +178,6 @@ pub const PRINTED: &[Table] = &[
         title: "A third library",
         about: "pair latency while nodes fail, and then on loopback.",
         columns: &[Ours(P50), Of(P50, Kind::Distributed.name())],
-    },
-    Table {
-        scenarios: &[uncontended::NAME],
-        title: "Many tasks on loopback",
-        about: "without network delay, a pair measures CPU time. The tasks are spread evenly over the clients. Ratios compare pairs per second \
-             or server CPU per pair, for which lower is better. On a quorum, a round ends before its \
-             token counters expire, so it excludes that CPU time, unlike `counts`.",
-        columns: &[
-            Ours(PAIRS),
-            RUN_VERSUS_RSLOCK,
-            ACQUIRE_VERSUS_RSLOCK,
-            Ours(SERVER_CPU),
-            Ratio("server CPU, `run` × rslock", SERVER_CPU, OURS, RSLOCK),
-            Ratio("server CPU, `acquire` × rslock", SERVER_CPU, ACQUIRE, RSLOCK),
-        ],
     },
     Table {
         scenarios: &[counts::NAME],

@@ -226,7 +226,7 @@ fn node_that_missed_two_renewals_cannot_replace_a_stalled_one() {
     scene(down, stalled, 28_900).violates(&[]);
 
     let missed_one_renewal = scene((17_000, 20_000), stalled, 28_900);
-    let was_readmitted = scene((3_000, 7_500), stalled, 28_900);
+    let was_readmitted = scene((10_000, 15_000), (23_000, 60_000), 28_900);
     let stalled_briefly = scene(down, (25_000, 60_000), 28_900);
     let was_still_valid = scene(down, stalled, 27_500);
     let was_up = renewed_until(3, 19_000).fault(down, &[2], &[Quarantine]);
@@ -234,6 +234,20 @@ fn node_that_missed_two_renewals_cannot_replace_a_stalled_one() {
     for script in [missed_one_renewal, was_readmitted, stalled_briefly, was_still_valid, was_up] {
         script.violates(&[Rule::HolderSurvives]);
     }
+}
+
+#[test]
+fn only_node_has_missed_no_successful_renewal() {
+    let lossy = renewed_until(1, 19_000).fault((12_000, 17_000), &[0], &[Stall]);
+    let flushed = lossy.fault((18_000, 18_100), &[0], &[Quarantine]);
+    flushed.end(28_900, A, true).violates(&[Rule::HolderSurvives]);
+}
+
+#[test]
+fn extension_does_not_undo_a_loss() {
+    let extended = Event::Renewed { hold: A, until: 13_000_000 };
+    let lost = script(1).grant(1_000, A).end(3_000, A, true);
+    lost.at(3_100, 1, extended).end(4_000, A, false).violates(&[Rule::HolderSurvives]);
 }
 
 #[test]

@@ -83,7 +83,8 @@ impl Hold<'_> {
         } else if let Event::Ended { is_lost, .. } = *event {
             self.held_until = self.held_until.min(at);
             self.work_ended = at;
-            self.lost = is_lost.then_some(at);
+            // An extended hold ends more than once.
+            self.lost = self.lost.or(is_lost.then_some(at));
         } else if let Event::LostAtRelease { .. } = event {
             self.lost.get_or_insert(at);
         }

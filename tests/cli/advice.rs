@@ -209,9 +209,13 @@ fn password_without_its_user_name_is_not_advised_again() {
     let output = run(&fleet, &["status", "--config", config.to_str().unwrap()]);
     assert!(stderr(&output).contains("set username"), "{output:?}");
     assert!(!stderr(&output).contains("set password_file"), "{output:?}");
-    let output = run(&fleet, &["doctor", "--config", config.to_str().unwrap()]);
-    assert!(!text(&output.stdout).contains("): check the server"), "{output:?}");
-    assert!(!text(&output.stdout).contains("with the password)"), "{output:?}");
+    for format in [&[][..], &["--json"]] {
+        let arguments = [&["doctor", "--config", config.to_str().unwrap()], format].concat();
+        let output = run(&fleet, &arguments);
+        let report = text(&output.stdout);
+        assert!(report.contains("set username") && !report.contains("a user name"), "{report}");
+        assert!(!report.contains("check the server"), "{report}");
+    }
 }
 
 #[test]

@@ -96,7 +96,8 @@ impl Attempts {
     }
 }
 
-#[cfg(all(test, feature = "sim", feature = "etcd", feature = "postgres"))]
+#[cfg(test)]
+#[cfg(all(feature = "sim", feature = "etcd", feature = "postgres"))]
 mod tests {
     use futures::future::join_all;
     use tokio::{

@@ -322,7 +322,7 @@ async fn impatient_client_leaves_a_silent_former_master() {
     let redis = FenceConnection::new(&cluster.url()).unwrap().timeout(MS(4_000));
     let claim_until_accepted = async |name: &str| {
         let fence = Fence::of(name);
-        while !matches!(timeout(MS(500), fence.claim(&redis, TOKEN)).await, Ok(Ok(_))) {}
+        while !matches!(timeout(MS(500), fence.claim(&redis, TOKEN)).await, Ok(Ok(()))) {}
     };
     let names: Vec<String> = (0..30).map(|number| number.to_string()).collect();
     for name in &names {

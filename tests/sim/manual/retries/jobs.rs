@@ -4,9 +4,9 @@ async fn report_once(locker: &Locker, tenant: u64) -> anyhow::Result<()> {
     loop {
         match locker.once(&name, remember, async |_guard| send_report(tenant).await).await {
             Ok(Once::Running) => tokio::time::sleep(Duration::from_secs(1)).await,
-            Ok(Once::Ran(()) | Once::AlreadyRan) => return Ok(()),
-            // The report was sent, so a retry could only send it again.
-            Err(OnceError::NotRemembered { .. } | OnceError::Release { .. }) => return Ok(()),
+            // The report was sent even after these two errors, so a retry could only send it again.
+            Ok(Once::Ran(()) | Once::AlreadyRan)
+            | Err(OnceError::NotRemembered { .. } | OnceError::Release { .. }) => return Ok(()),
             Err(error) => return Err(error.into()),
         }
     }

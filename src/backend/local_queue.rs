@@ -1,11 +1,11 @@
 //! Limits how many of a client's tasks request the same lock at once, so that the others take no memory on the servers.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use foldhash::HashMap;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
-    time::timeout,
+    time::{Instant, timeout},
 };
 
 use crate::{runtime::Mutex, types::Key};
@@ -14,6 +14,8 @@ use crate::{runtime::Mutex, types::Key};
 const MAX_WAITERS: usize = 100;
 /// The same on busy servers, which their polls would fill until held locks expire.
 const MAX_WAITERS_IF_BUSY: usize = 8;
+/// Afterwards, the limit rises by as many at this interval. The whole backlog would fill the servers again.
+const RESTORE_EVERY: Duration = Duration::from_secs(1);
 
 /// One queue for each lock that is in demand.
 #[derive(Debug)]
@@ -25,28 +27,36 @@ pub(crate) struct LocalQueues {
 #[derive(Debug)]
 struct Queue {
     turns: Semaphore,
-    /// The turns that were taken out of use while the servers were busy.
-    withheld: Mutex<usize>,
+    withheld: Mutex<Withheld>,
+}
+
+/// The turns that were taken out of use while the servers were busy.
+#[derive(Debug, Default)]
+struct Withheld {
+    turns: usize,
+    restored_at: Option<Instant>,
 }
 
 impl Queue {
     /// Withholds the free turns, and then `own`, until few remain. Its task proceeds all the same.
     fn withhold(&self, own: &mut SemaphorePermit<'_>) {
         let mut withheld = self.withheld.lock();
-        let excess = (MAX_WAITERS - MAX_WAITERS_IF_BUSY).saturating_sub(*withheld);
+        let excess = (MAX_WAITERS - MAX_WAITERS_IF_BUSY).saturating_sub(withheld.turns);
         let mut taken = self.turns.forget_permits(excess);
         if let Some(surplus) = own.split(usize::from(taken < excess)) {
             taken = taken.saturating_add(surplus.num_permits());
             surplus.forget();
         }
-        *withheld = withheld.saturating_add(taken);
+        withheld.turns = withheld.turns.saturating_add(taken);
     }
 
-    fn restore_one(&self) {
+    fn restore_if_due(&self, now: Instant) {
         let mut withheld = self.withheld.lock();
-        if let Some(rest) = withheld.checked_sub(1) {
-            *withheld = rest;
-            self.turns.add_permits(1);
+        if withheld.restored_at.is_none_or(|at| now.duration_since(at) >= RESTORE_EVERY) {
+            let restored = withheld.turns.min(MAX_WAITERS_IF_BUSY);
+            withheld.turns = withheld.turns.saturating_sub(restored);
+            withheld.restored_at = Some(now);
+            self.turns.add_permits(restored);
         }
     }
 }
@@ -74,7 +84,7 @@ impl LocalQueues {
     pub(crate) fn enter<'a>(&'a self, key: &'a Key) -> Waiter<'a> {
         let mut queues = self.by_key.lock();
         let queue = queues.entry(key.clone()).or_insert_with(|| {
-            Arc::new(Queue { turns: Semaphore::new(self.turns), withheld: Mutex::new(0) })
+            Arc::new(Queue { turns: Semaphore::new(self.turns), withheld: Mutex::default() })
         });
         Waiter { queues: self, key, queue: Some(Arc::clone(queue)) }
     }
@@ -101,21 +111,24 @@ impl Waiter<'_> {
     }
 
     /// Like [`turn_within`](Self::turn_within), for a queue [of waiters](LocalQueues::of_waiters) whose
-    /// limit falls while the servers are busy. Each later arrival raises it by one, because admitting
-    /// the whole backlog would fill them again.
+    /// limit falls while the servers are busy. The tasks without a turn raise it again, because those
+    /// that have one may no longer be polled.
     pub(crate) async fn adaptive_turn(
         &self,
         limit: Duration,
         is_busy: impl Fn() -> bool,
     ) -> Option<SemaphorePermit<'_>> {
         let queue = self.queue.as_ref()?;
-        let must_withhold = || Arc::strong_count(queue) > MAX_WAITERS_IF_BUSY && is_busy();
-        if !must_withhold() {
-            queue.restore_one();
-        }
+        let mut wait = pin!(self.turn_within(limit));
+        let mut turn = loop {
+            match timeout(RESTORE_EVERY, &mut wait).await {
+                Ok(turn) => break turn?,
+                Err(_) if is_busy() => {}
+                Err(_) => queue.restore_if_due(Instant::now()),
+            }
+        };
 
-        let mut turn = self.turn_within(limit).await?;
-        if must_withhold() {
+        if Arc::strong_count(queue) > MAX_WAITERS_IF_BUSY && is_busy() {
             queue.withhold(&mut turn);
         }
         Some(turn)

@@ -193,7 +193,8 @@ impl Throttle {
     /// Whether the replies of a majority are delayed, although they may not be late yet.
     #[cfg(any(feature = "etcd", feature = "postgres"))]
     pub(crate) fn is_delayed(&self) -> bool {
-        let delayed = self.0.paths.iter().filter(|path| path.lock().is_delayed());
+        let now = Instant::now();
+        let delayed = self.0.paths.iter().filter(|path| path.lock().is_delayed(now));
         delayed.count() >= quorum(self.0.paths.len())
     }
 

@@ -52,6 +52,8 @@ struct Group {
     recipe: Recipe,
     is_nested: bool,
     needs_headroom: bool,
+    /// A try whose TTL is too short for the round trip would keep the turn without a verdict.
+    ttl: Duration,
 }
 
 /// How a try has ended.
@@ -279,11 +281,13 @@ impl Locker {
         let wait = deadline.since(called);
         let duration = wait.saturating_sub(wait.div_f64(2.0).min(OWN_TRY));
         let patience = Patience { since: Instant::now(), duration };
+        let params = self.default_params()?;
         let group = Group {
             name: Key::new(name),
             recipe,
             is_nested: !enclosing::is_empty(),
-            needs_headroom: self.default_params()?.needs_headroom(),
+            needs_headroom: params.needs_headroom(),
+            ttl: params.ttl,
         };
 
         let mut call = Call::begin(&self.shared_tries, group);
@@ -332,6 +336,7 @@ mod tests {
             recipe: Recipe::Job,
             is_nested: false,
             needs_headroom: true,
+            ttl: OWN_TRY,
         };
         let [first, second] = [(); 2].map(|()| Call::begin(&tries, group.clone()));
         drop(first);

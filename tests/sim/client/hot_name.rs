@@ -170,10 +170,9 @@ async fn few_waiters_queue_on_busy_servers_and_all_keep_their_order() {
     let (locker, holder, guard) = client_after_a_stall().await;
     let on_servers = async || holder.holders_with_prefix("hot").await.unwrap()[0].1.waiters();
 
-    // Thirty arrive during the overload, and thirty after it.
     let order = AtomicUsize::new(0);
     let waiters = join_all((0..60).map(async |number| {
-        sleep(MS(number as u64) + if number < 30 { SECS(0) } else { SECS(10) }).await;
+        sleep(MS(number as u64)).await;
         let guard = locker.acquire("hot").await.unwrap();
         assert_eq!(order.fetch_add(1, Relaxed), number);
         guard.release().await.unwrap();
@@ -181,8 +180,11 @@ async fn few_waiters_queue_on_busy_servers_and_all_keep_their_order() {
     let count = async {
         sleep(SECS(2)).await;
         assert_eq!(on_servers().await, Some(8));
+        // The overload is remembered for 5 s.
+        sleep(MS(4_500)).await;
+        assert!((16..=24).contains(&on_servers().await.unwrap()));
         sleep(SECS(10)).await;
-        assert_eq!(on_servers().await, Some(38));
+        assert_eq!(on_servers().await, Some(60));
         drop(guard);
     };
     tokio::join!(waiters, count);
@@ -200,4 +202,17 @@ async fn waiter_that_gets_no_turn_on_busy_servers_names_the_overload() {
     let impatient = locker.with_options(LockOptions::new().wait_timeout(MS(100)));
     let error = impatient.acquire("hot").await.unwrap_err();
     assert!(error.is_no_quorum() && error.to_string().contains("overloaded"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_that_are_not_polled_do_not_keep_the_limit_low() {
+    let (locker, _holder, guard) = client_after_a_stall().await;
+    let mut idle = Box::pin(join_all((0..20).map(|_| locker.acquire("hot"))));
+    assert!(timeout(MS(300), &mut idle).await.is_err());
+
+    let release = async {
+        sleep(SECS(7)).await;
+        drop(guard);
+    };
+    drop(tokio::join!(locker.acquire("hot"), release).0.unwrap());
 }

@@ -192,3 +192,14 @@ async fn nested_call_and_job_do_not_wait_for_a_plain_try() {
     let (result, took) = timed(locker.once("r", HOUR, async |_| Ok::<_, Infallible>(()))).await;
     assert!(result == Ok(Once::Running) && took <= MS(3 * ROUND_TRIP), "{took:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn calls_whose_ttl_is_too_short_delay_no_other() {
+    let (cluster, locker) = distant_client(1).await;
+    let hasty = locker.with_options(LockOptions::new().ttl(MS(ROUND_TRIP)));
+    let _held = connect(&cluster).await.acquire("r").await.unwrap();
+    let _crowd = crowd(&hasty);
+
+    let (result, time) = timed(locker.try_run("r", succeed)).await;
+    assert!(result == Ok(None) && time < FIRST_TAKEOVER, "{result:?} after {time:?}");
+}

@@ -14,7 +14,8 @@ use crate::{runtime::Mutex, types::Key};
 const MAX_WAITERS: usize = 100;
 /// The same on busy servers, which their polls would fill until held locks expire.
 const MAX_WAITERS_IF_BUSY: usize = 8;
-/// Afterwards, the limit rises by as many at this interval. The whole backlog would fill the servers again.
+/// Afterwards, the limit rises by one at this interval. It can only fall as fast as waiters leave, so larger
+/// steps fill the servers again before they appear busy.
 const RESTORE_EVERY: Duration = Duration::from_secs(1);
 
 /// One queue for each lock that is in demand.
@@ -52,11 +53,11 @@ impl Queue {
 
     fn restore_if_due(&self, now: Instant) {
         let mut withheld = self.withheld.lock();
-        if withheld.restored_at.is_none_or(|at| now.duration_since(at) >= RESTORE_EVERY) {
-            let restored = withheld.turns.min(MAX_WAITERS_IF_BUSY);
-            withheld.turns = withheld.turns.saturating_sub(restored);
+        let is_due = withheld.restored_at.is_none_or(|at| now.duration_since(at) >= RESTORE_EVERY);
+        if is_due && withheld.turns > 0 {
+            withheld.turns = withheld.turns.saturating_sub(1);
             withheld.restored_at = Some(now);
-            self.turns.add_permits(restored);
+            self.turns.add_permits(1);
         }
     }
 }

@@ -181,10 +181,9 @@ async fn few_waiters_queue_on_busy_servers_and_all_keep_their_order() {
         sleep(SECS(2)).await;
         assert_eq!(on_servers().await, Some(8));
         // The overload is remembered for 5 s.
-        sleep(MS(4_500)).await;
-        assert!((16..=24).contains(&on_servers().await.unwrap()));
-        sleep(SECS(10)).await;
-        assert_eq!(on_servers().await, Some(60));
+        sleep(SECS(13)).await;
+        let waiters = on_servers().await.unwrap();
+        assert!((16..=20).contains(&waiters), "{waiters}");
         drop(guard);
     };
     tokio::join!(waiters, count);

@@ -39,7 +39,8 @@ struct Withheld {
 }
 
 impl Queue {
-    /// Withholds the free turns, and then `own`, until few remain. Its task proceeds all the same.
+    /// Withholds the free turns, and then `own`, until few remain. Its task proceeds all the
+    /// same, so if it outlasts the overload, the servers have it beside the limit.
     fn withhold(&self, own: &mut SemaphorePermit<'_>) {
         let mut withheld = self.withheld.lock();
         let excess = (MAX_WAITERS - MAX_WAITERS_IF_BUSY).saturating_sub(withheld.turns);
@@ -51,12 +52,13 @@ impl Queue {
         withheld.turns = withheld.turns.saturating_add(taken);
     }
 
-    fn restore_if_due(&self, now: Instant) {
+    fn restore_if_due(&self, is_busy: impl Fn() -> bool) {
         let mut withheld = self.withheld.lock();
-        let is_due = withheld.restored_at.is_none_or(|at| now.duration_since(at) >= RESTORE_EVERY);
-        if is_due && withheld.turns > 0 {
-            withheld.turns = withheld.turns.saturating_sub(1);
-            withheld.restored_at = Some(now);
+        let Some(rest) = withheld.turns.checked_sub(1) else { return };
+        let is_due = withheld.restored_at.is_none_or(|at| at.elapsed() >= RESTORE_EVERY);
+        if is_due && !is_busy() {
+            withheld.turns = rest;
+            withheld.restored_at = Some(Instant::now());
             self.turns.add_permits(1);
         }
     }
@@ -122,10 +124,9 @@ impl Waiter<'_> {
         let queue = self.queue.as_ref()?;
         let mut wait = pin!(self.turn_within(limit));
         let mut turn = loop {
-            match timeout(RESTORE_EVERY, &mut wait).await {
-                Ok(turn) => break turn?,
-                Err(_) if is_busy() => {}
-                Err(_) => queue.restore_if_due(Instant::now()),
+            queue.restore_if_due(&is_busy);
+            if let Ok(turn) = timeout(RESTORE_EVERY, &mut wait).await {
+                break turn?;
             }
         };
 

@@ -215,3 +215,16 @@ async fn waiters_that_are_not_polled_do_not_keep_the_limit_low() {
     };
     drop(tokio::join!(locker.acquire("hot"), release).0.unwrap());
 }
+
+#[tokio::test(start_paused = true)]
+async fn short_waits_raise_the_limit_too() {
+    let (locker, _holder, guard) = client_after_a_stall().await;
+    let mut idle = Box::pin(join_all((0..10).map(|_| locker.acquire("hot"))));
+    assert!(timeout(MS(300), &mut idle).await.is_err());
+    sleep(SECS(7)).await;
+    guard.release().await.unwrap();
+
+    let impatient = locker.with_options(LockOptions::new().wait_timeout(MS(500)));
+    let retries = async { while impatient.acquire("hot").await.is_err() {} };
+    timeout(SECS(10), retries).await.unwrap();
+}

@@ -26,7 +26,7 @@ const PROTECTED_MODE: &str = "the server is in protected mode, and accepts only 
     default user a password with requirepass, and add credentials to the URL";
 const SOCKET_PERMISSION: &str = "for a Unix socket, give this user access to it and its directory, as with \
     the server's unixsocketperm and group";
-const MISSING_USER: &str = "for an ACL user, give a user name with the password";
+const MISSING_USER: &str = "unless you use the default user, give a user name with the password";
 const WHITESPACE: &str = "the password starts or ends with whitespace, which is not trimmed";
 
 /// Converts a key's value to text. Other lock libraries store random bytes, and escaping keeps their

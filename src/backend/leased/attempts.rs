@@ -136,7 +136,7 @@ mod tests {
         // Each reply waits for one to four flushes.
         let waited = longest_wait(LateAfter::POSTGRES, |n| MS(400 + n * 137 % 1_200)).await;
         assert!(waited < MS(100), "{waited:?}");
-        let waited = longest_wait(LateAfter::ETCD, |n| MS(200 + n * 137 % 600)).await;
+        let waited = longest_wait(LateAfter::ETCD, |n| MS(600 + n * 137 % 380)).await;
         assert!(waited < MS(100), "{waited:?}");
     }
 

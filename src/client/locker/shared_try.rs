@@ -329,6 +329,20 @@ mod tests {
     }
 
     #[test]
+    fn refusal_postpones_the_own_tries_of_later_calls() {
+        let start = Instant::now();
+        let patience = Patience { since: start, duration: FIRST_TAKEOVER };
+        let refused_at = start + FIRST_TAKEOVER / 2;
+        let mut turns = Turns { calls: 3, youngest: 3, tries: 1, ..Turns::new(start) };
+        turns.end_try(1, 1, Outcome::Refused, refused_at);
+        assert_eq!(turns.step(3, patience, || true, refused_at), Step::Try);
+        turns.tries = 1;
+
+        let step = turns.step(2, patience, || true, start + FIRST_TAKEOVER);
+        assert_eq!(step, Step::WaitUntil(refused_at + FIRST_TAKEOVER));
+    }
+
+    #[test]
     fn group_is_removed_with_its_last_call() {
         let tries = SharedTries::default();
         let group = Group {

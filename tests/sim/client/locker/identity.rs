@@ -101,16 +101,23 @@ async fn any_text_is_stored_as_one_word() {
 
 #[tokio::test(start_paused = true)]
 async fn many_identities_take_turns_on_a_semaphore() {
-    let (cluster, locker) = one_client(1).await;
-    let _only = connect(&cluster).await.permit("pool", 1).await.unwrap();
-    let calls = (0..300).map(async |number| {
-        locker.with_identity(format!("request-{number:03}")).permit("pool", 1).await
-    });
-    let mut calls = Box::pin(join_all(calls));
+    let operations_of = async |identities| {
+        let (cluster, locker) = one_client(1).await;
+        let _all = connect(&cluster).await.permits("pool", 4, 4).await.unwrap();
+        let calls = (0..identities).map(async |number| {
+            locker.with_identity(format!("request-{number:03}")).permit("pool", 4).await
+        });
+        let mut calls = Box::pin(join_all(calls));
 
-    timeout(SECS(2), &mut calls).await.unwrap_err();
-    let [(_, holder)] = &locker.holders().await.unwrap()[..] else { panic!("one permit is held") };
-    assert_eq!(holder.waiters(), Some(100));
+        // Each call first tries a permit by itself.
+        timeout(SECS(1), &mut calls).await.unwrap_err();
+        let before = cluster.operations();
+        timeout(SECS(3), &mut calls).await.unwrap_err();
+        cluster.operations() - before
+    };
+
+    let (at_limit, beyond) = (operations_of(100).await, operations_of(300).await);
+    assert!(beyond < at_limit * 3 / 2, "{beyond} operations instead of {at_limit}");
 }
 
 #[tokio::test(start_paused = true)]

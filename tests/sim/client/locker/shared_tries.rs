@@ -129,6 +129,18 @@ async fn calls_that_are_not_polled_block_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn call_that_is_not_polled_after_a_takeover_blocks_no_other() {
+    let (cluster, locker) = distant_client(3).await;
+    let _held = connect(&cluster).await.acquire("r").await.unwrap();
+    let _crowd = crowd(&locker);
+    let mut idle = Box::pin(locker.try_run("r", succeed));
+    timeout(FIRST_TAKEOVER + MS(ROUND_TRIP / 2), &mut idle).await.unwrap_err();
+
+    let (result, took) = timed(locker.try_run("r", succeed)).await;
+    assert!(result == Ok(None) && took < MS(300), "{result:?} after {took:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn short_waits_get_a_verdict() {
     let (cluster, locker) = distant_client(3).await;
     let _held = connect(&cluster).await.acquire("r").await.unwrap();

@@ -202,7 +202,7 @@ fn row(node: &Diagnosis, state: &NodeState, as_json: bool) -> Value {
         "appendonly": append_only,
         "lacks_rights": node.missing_permissions.join(" "),
         "clock_off_ms": u64::try_from(offset_ms).unwrap_or(u64::MAX),
-        "to_do": Vec::from_iter(node.problems.iter().map(explain)),
+        "to_do": node.problems.iter().map(explain).collect::<Vec<_>>(),
         "warnings": node.warnings,
         "votes": *state == NodeState::Voting,
         "state": explain(state),

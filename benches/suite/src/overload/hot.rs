@@ -74,7 +74,8 @@ impl Hot {
                 lock.release().await;
                 true
             });
-            task.await.expect("no panic")
+            // The end of the runtime cancels the task.
+            task.await.unwrap_or(false)
         };
         let repeat = async {
             while !attempt().await {

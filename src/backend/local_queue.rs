@@ -44,12 +44,16 @@ impl Queue {
     fn withhold(&self, own: &mut SemaphorePermit<'_>) {
         let mut withheld = self.withheld.lock();
         let excess = (MAX_WAITERS - MAX_WAITERS_IF_BUSY).saturating_sub(withheld.turns);
-        let mut taken = self.turns.forget_permits(excess);
-        if let Some(surplus) = own.split(usize::from(taken < excess)) {
-            taken = taken.saturating_add(surplus.num_permits());
-            surplus.forget();
+        let free = self.turns.forget_permits(excess);
+        withheld.turns = withheld.turns.saturating_add(free);
+        if free == excess {
+            return;
         }
-        withheld.turns = withheld.turns.saturating_add(taken);
+
+        if let Some(surplus) = own.split(1) {
+            surplus.forget();
+            withheld.turns = withheld.turns.saturating_add(1);
+        }
     }
 
     fn restore_if_due(&self, is_busy: impl Fn() -> bool) {

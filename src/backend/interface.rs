@@ -231,7 +231,8 @@ pub(crate) trait Locks: Send + Sync {
         64
     }
 
-    /// Whether the servers' replies show that they should get fewer waiters.
+    /// Whether the servers should get fewer requests for one name. On Redis, that takes an overload.
+    /// etcd and PostgreSQL tolerate much longer delays, so there it suffices that attempts are delayed.
     fn is_busy(&self) -> bool {
         false
     }

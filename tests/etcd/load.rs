@@ -1,9 +1,9 @@
 //! Bursts of acquisitions queue locally and do not affect held locks.
 
 use futures::{FutureExt, future::join_all};
-use tokio::task::JoinSet;
+use tokio::{task::JoinSet, time::timeout};
 
-use super::*;
+use super::{mock::Mock, *};
 
 /// Long enough for a burst in a debug build on a busy machine.
 const PATIENT: LockOptions = LockOptions::new().wait_timeout(Duration::from_secs(300));
@@ -57,6 +57,36 @@ async fn waiters_beyond_a_hundred_per_name_queue_locally() {
     locker.acquire("other").await.unwrap().release().await.unwrap();
     drop(guards);
     tasks.join_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn waiter_that_gets_no_turn_in_an_overload_names_it() {
+    let etcds = Etcds::start(1);
+    let mock = Mock::start(&etcds).await;
+    let locker = open([mock.url()]).await.unwrap();
+    let _guard = locker.acquire("hot").await.unwrap();
+    let mut ahead = JoinSet::new();
+    for locker in vec![locker.clone(); 100] {
+        ahead.spawn(async move { locker.with_options(PATIENT).acquire("hot").await });
+    }
+    wait_for_keys(&mut observer(&etcds).await, 101).await;
+
+    // The throttle measures only the lease grants.
+    mock.delay("LeaseGrant", MS(1_500));
+    let impatient = locker.with_options(LockOptions::new().wait_timeout(MS(50)));
+    let names_the_overload = async {
+        loop {
+            drop(locker.with_options(PATIENT).acquire("other").await);
+            let error = impatient.acquire("hot").await.unwrap_err();
+            if error.to_string().contains("overloaded") {
+                break error;
+            }
+        }
+    };
+    let error = timeout(LIMIT, names_the_overload).await.expect("no error named the overload");
+    assert!(error.is_no_quorum(), "{error}");
+    assert!(ahead.try_join_next().is_none(), "a waiter gave up its turn");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -36,6 +36,8 @@ struct Queue {
 struct Withheld {
     turns: usize,
     restored_at: Option<Instant>,
+    /// Whether no task has taken a turn since then.
+    is_unclaimed: bool,
 }
 
 impl Queue {
@@ -58,13 +60,18 @@ impl Queue {
 
     fn restore_if_due(&self, is_busy: impl Fn() -> bool) {
         let mut withheld = self.withheld.lock();
-        let Some(rest) = withheld.turns.checked_sub(1) else { return };
-        let is_due = withheld.restored_at.is_none_or(|at| at.elapsed() >= RESTORE_EVERY);
-        if is_due && !is_busy() {
-            withheld.turns = rest;
-            withheld.restored_at = Some(Instant::now());
-            self.turns.add_permits(1);
+        let is_early = withheld.restored_at.is_some_and(|at| at.elapsed() < RESTORE_EVERY);
+        if withheld.turns == 0 || is_early || is_busy() {
+            return;
         }
+
+        // An unclaimed turn went to a task that is no longer polled. With single steps, each such
+        // task would delay those behind it by a second.
+        let turns = if withheld.is_unclaimed { withheld.turns } else { 1 };
+        withheld.turns = withheld.turns.saturating_sub(turns);
+        withheld.restored_at = Some(Instant::now());
+        withheld.is_unclaimed = true;
+        self.turns.add_permits(turns);
     }
 }
 
@@ -133,6 +140,7 @@ impl Waiter<'_> {
                 break turn?;
             }
         };
+        queue.withheld.lock().is_unclaimed = false;
 
         if Arc::strong_count(queue) > MAX_WAITERS_IF_BUSY && is_busy() {
             queue.withhold(&mut turn);

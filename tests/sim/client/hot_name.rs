@@ -206,14 +206,15 @@ async fn waiter_that_gets_no_turn_on_busy_servers_names_the_overload() {
 #[tokio::test(start_paused = true)]
 async fn waiters_that_are_not_polled_do_not_keep_the_limit_low() {
     let (locker, _holder, guard) = client_after_a_stall().await;
-    let mut idle = Box::pin(join_all((0..20).map(|_| locker.acquire("hot"))));
+    let mut idle = Box::pin(join_all((0..99).map(|_| locker.acquire("hot"))));
     assert!(timeout(MS(300), &mut idle).await.is_err());
 
     let release = async {
         sleep(SECS(7)).await;
         drop(guard);
     };
-    drop(tokio::join!(locker.acquire("hot"), release).0.unwrap());
+    let waiter = locker.with_options(LockOptions::new().wait_timeout(SECS(8)));
+    drop(tokio::join!(waiter.acquire("hot"), release).0.unwrap());
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,6 @@
 //! A cluster that replies slowly is still used.
 
-use quorumlock::{NodeFailure, NodeOutcome};
+use quorumlock::{NodeFailure, NodeOutcome, ReleaseError};
 
 use super::{mock::Mock, *};
 use crate::support::{eventually, timing::assert_meets_deadline};
@@ -69,4 +69,23 @@ async fn hung_member_is_awaited_once_and_the_error_reports_that_time() {
         (MS(5_000)..MS(6_000)).contains(after).then_some(()).ok_or(error.to_string())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn locks_that_expire_while_their_releases_queue_are_not_reported_as_lost() {
+    let etcds = Etcds::start(1);
+    let (locker, proxy) = connect_by_proxy(&etcds).await;
+    let mut client = observer(&etcds).await;
+    // Only 64 releases are in flight. Those are repeated, so they ignore a missing key.
+    let guards = hold(&locker.with_options(ttl(3_000)), 70).await;
+
+    proxy.hold_requests();
+    let release_all = futures::future::join_all(guards.into_iter().map(LockGuard::release));
+    let expire = async {
+        wait_for_keys(&mut client, 0).await;
+        proxy.pass();
+    };
+    let (results, ()) = tokio::join!(biased; release_all, expire);
+    let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+    assert!(!errors.is_empty() && !errors.iter().any(ReleaseError::is_lost), "{errors:?}");
 }

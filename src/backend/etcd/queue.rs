@@ -30,10 +30,10 @@ use crate::{
         headroom,
         leased::{
             health::{failed_attempt, unavailable},
+            outcome,
             renewal::Registration,
         },
         loss::Expiring,
-        metrics::Reason,
         slot_turns::SlotTurns,
         throttle::Share,
     },
@@ -507,9 +507,10 @@ impl Claim {
     /// Deletes the key. Succeeds if the lock was held until then.
     ///
     /// Fails with `Unconfirmed` if the lock was valid but its deletion is uncertain, and with
-    /// `Lost` if it had expired or its key was gone.
+    /// `Lost` if it had expired or its key was gone before the end of its validity.
     pub(super) async fn release(&self) -> Result<(), ReleaseError> {
-        let was_valid = self.lease.end();
+        let valid_until = self.lease.take_validity();
+        let was_valid = valid_until.is_some();
 
         // The key is unique, so the deletion needs no transaction.
         let deleted =
@@ -538,13 +539,12 @@ impl Claim {
         if was_valid && (existed || response.is_repeated) {
             return Ok(());
         }
-        let nodes = response.report(if existed { Answer::Done } else { Answer::Missing });
+        let answer = if existed { Answer::Done } else { Answer::Missing };
         // A shutdown revokes all leases, and can overtake the deletion.
         if was_valid && self.session.renewals.check_open().is_err() {
-            return Err(ReleaseError::Unconfirmed { nodes });
+            return Err(ReleaseError::Unconfirmed { nodes: response.report(answer) });
         }
-        self.lease.loss().notify(Reason::Gone);
-        Err(ReleaseError::Lost { nodes })
+        outcome::release(&self.lease, valid_until, Ok(answer), |_| response.report(answer))
     }
 
     /// Executes `operation` only if the claim's key still exists with its original create revision.

@@ -95,7 +95,7 @@ impl interface::Lease for HeldLock {
 
     fn release(&self) -> Pending<'_, (), ReleaseError> {
         Box::pin(async move {
-            let was_valid = self.lease.end();
+            let valid_until = self.lease.take_validity();
             let tracked = &self.lease.claim.0;
             let after = call_timeout(&self.lease.params);
             let release = timeout(after, Arc::clone(tracked).release(Class::Holder, after));
@@ -111,7 +111,7 @@ impl interface::Lease for HeldLock {
 
             let reply = reply.map(|was_held| if was_held { Answer::Done } else { Answer::Missing });
             let report = |outcome| self.session.calls.report(outcome);
-            outcome::release(&self.lease, was_valid, reply, report)
+            outcome::release(&self.lease, valid_until, reply, report)
         })
     }
 

@@ -45,18 +45,51 @@ pub(crate) fn extension(
     }
 }
 
+/// Builds the result of a release. `valid_until` is `None` if the lease had ended before it.
 pub(crate) fn release(
     lease: &LeaseTimer,
-    was_valid: bool,
+    valid_until: Option<Moment>,
     outcome: Outcome,
     report: impl Fn(Outcome) -> NodeReports,
 ) -> Result<(), ReleaseError> {
+    let was_valid = valid_until.is_some();
+    // A release can queue behind other calls, and nothing renews the lease meanwhile. After the
+    // validity, a missing lease does not show that it was lost while the caller used it.
+    let is_late = valid_until.is_some_and(|until| lease.clock.now() >= until);
     match outcome {
         Ok(Answer::Done) if was_valid => Ok(()),
+        Ok(_) if is_late => Err(ReleaseError::Unconfirmed { nodes: report(outcome) }),
         Err(_) if was_valid => Err(ReleaseError::Unconfirmed { nodes: report(outcome) }),
         Ok(_) | Err(_) => {
             lease.loss().notify(Reason::Gone);
             Err(ReleaseError::Lost { nodes: report(outcome) })
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::{
+        runtime::Clock,
+        types::{Defaults, LockOptions},
+    };
+
+    #[test]
+    fn missing_lease_is_lost_unless_it_can_have_expired_during_the_release() {
+        let params = Defaults::default().params(LockOptions::new()).unwrap();
+        let clock = Clock::System;
+        let is_lost = |valid_until| {
+            let lease = LeaseTimer::new(clock, params, clock.now());
+            let report = |_| NodeReports::new(Vec::new());
+            let error = release(&lease, valid_until, Ok(Answer::Missing), report).unwrap_err();
+            assert_eq!(lease.loss().reason().is_some(), error.is_lost());
+            error.is_lost()
+        };
+        assert!(is_lost(None));
+        assert!(is_lost(Some(clock.now().plus(Duration::from_secs(3_600)))));
+        assert!(!is_lost(Some(clock.now())));
     }
 }

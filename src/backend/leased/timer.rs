@@ -94,13 +94,18 @@ impl LeaseTimer {
 
     /// Ends the validity and returns whether any remained. Signals the loss if it had run out.
     pub(crate) fn end(&self) -> bool {
+        self.take_validity().is_some()
+    }
+
+    /// Like [`end`](Self::end), but returns when the remaining validity would have run out.
+    pub(crate) fn take_validity(&self) -> Option<Moment> {
         let until = mem::take(&mut self.state().until);
         let was_valid = self.clock.now() < until;
         let had_ended = until == Moment::default();
         if !was_valid && !had_ended {
             self.loss.notify(Reason::Expired);
         }
-        was_valid
+        was_valid.then_some(until)
     }
 
     /// Ends the validity early and signals the loss.

@@ -123,7 +123,7 @@ impl interface::Lease for HeldLock {
 
     fn release(&self) -> Pending<'_, (), ReleaseError> {
         Box::pin(async move {
-            let was_valid = self.lease.end();
+            let valid_until = self.lease.take_validity();
             let outcome = match self.lease.claim.release(request_timeout(&self.lease.params)).await
             {
                 // An earlier copy of the call may have released the row.
@@ -134,7 +134,7 @@ impl interface::Lease for HeldLock {
                     Err(cause)
                 }
             };
-            outcome::release(&self.lease, was_valid, outcome, |outcome| self.report(outcome))
+            outcome::release(&self.lease, valid_until, outcome, |outcome| self.report(outcome))
         })
     }
 

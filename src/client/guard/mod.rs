@@ -351,11 +351,16 @@ impl LockGuard {
     /// If the nodes lose their data and the lock is released before it was reclaimed, the result is
     /// `Unconfirmed`.
     ///
+    /// On PostgreSQL and etcd, a release that is sent again after a failure cannot tell its own first
+    /// copy from a forced release, so the result can be `Ok` although the lock had been freed.
+    ///
     /// # Errors
     ///
     /// - [`ReleaseError::Lost`] if the lock was already lost. Another holder may have run
     ///   concurrently.
-    /// - [`ReleaseError::Unconfirmed`] if too few nodes replied, or outside a tokio runtime.
+    /// - [`ReleaseError::Unconfirmed`] if too few nodes replied, or outside a tokio runtime. Except
+    ///   on Redis, also if the lock was valid at the call, and is reported missing after its validity
+    ///   has ended. It may then have expired while the release was waiting.
     ///
     /// Neither error requires cleanup. The client retries the release in the background, provided
     /// the [`Locker`](crate::Locker) or one of its guards still exists. Otherwise, the lock expires

@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 
+use quorumlock::ReleaseError;
 use tokio::{runtime::Handle, time};
 
 use super::*;
@@ -45,6 +46,20 @@ async fn crowd_on_a_server_that_has_just_frozen_sees_no_contention() {
         errors.find(|error| !error.is_no_quorum()).map_or(Ok(()), |error| Err(error.to_string()))
     })
     .await;
+}
+
+#[tokio::test]
+async fn lock_that_expires_while_its_release_waits_is_not_reported_as_lost() {
+    let (server, proxy, locker) = start_with_proxy().await;
+    let guard = locker.with_options(ttl(2)).acquire("a").await.unwrap();
+
+    proxy.hold_requests();
+    let expire = async {
+        until_rows(&server, 0, "quorumlock.holders").await;
+        proxy.pass();
+    };
+    let (released, ()) = tokio::join!(biased; guard.release(), expire);
+    assert!(matches!(released, Err(ReleaseError::Unconfirmed { .. })), "{released:?}");
 }
 
 #[tokio::test]

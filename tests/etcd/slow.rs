@@ -76,16 +76,22 @@ async fn locks_that_expire_while_their_releases_queue_are_not_reported_as_lost()
     let etcds = Etcds::start(1);
     let (locker, proxy) = connect_by_proxy(&etcds).await;
     let mut client = observer(&etcds).await;
-    // Only 64 releases are in flight. Those are repeated, so they ignore a missing key.
-    let guards = hold(&locker.with_options(ttl(3_000)), 70).await;
+    assert_meets_deadline(async || {
+        // Only 64 releases are in flight. Those are repeated, so they ignore a missing key.
+        let guards = hold(&locker.with_options(ttl(3_000)), 70).await;
+        proxy.hold_requests();
+        let release_all = futures::future::join_all(guards.into_iter().map(LockGuard::release));
+        let expire = async {
+            wait_for_keys(&mut client, 0).await;
+            proxy.pass();
+        };
+        let (results, ()) = tokio::join!(biased; release_all, expire);
 
-    proxy.hold_requests();
-    let release_all = futures::future::join_all(guards.into_iter().map(LockGuard::release));
-    let expire = async {
-        wait_for_keys(&mut client, 0).await;
-        proxy.pass();
-    };
-    let (results, ()) = tokio::join!(biased; release_all, expire);
-    let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
-    assert!(!errors.is_empty() && !errors.iter().any(ReleaseError::is_lost), "{errors:?}");
+        // A timeout is also unconfirmed.
+        let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+        let text = format!("{errors:?}");
+        let is_lost = errors.iter().any(ReleaseError::is_lost);
+        if !is_lost && text.contains("no such key") { Ok(()) } else { Err(text) }
+    })
+    .await;
 }

@@ -351,16 +351,17 @@ impl LockGuard {
     /// If the nodes lose their data and the lock is released before it was reclaimed, the result is
     /// `Unconfirmed`.
     ///
-    /// On PostgreSQL and etcd, a release that is sent again after a failure cannot tell its own first
-    /// copy from a forced release, so the result can be `Ok` although the lock had been freed.
+    /// On PostgreSQL and etcd, a release that is sent again, after a failure or a slow reply, cannot
+    /// tell whether its first copy freed the lock. The result can then be `Ok` although the lock had
+    /// expired or been released by force.
     ///
     /// # Errors
     ///
     /// - [`ReleaseError::Lost`] if the lock was already lost. Another holder may have run
-    ///   concurrently.
+    ///   concurrently. On Redis, also if it expires before the nodes receive the release.
     /// - [`ReleaseError::Unconfirmed`] if too few nodes replied, or outside a tokio runtime. Except
     ///   on Redis, also if the lock was valid at the call, and is reported missing after its validity
-    ///   has ended. It may then have expired while the release was waiting.
+    ///   has ended. It may have expired while the release was waiting, or been released by force.
     ///
     /// Neither error requires cleanup. The client retries the release in the background, provided
     /// the [`Locker`](crate::Locker) or one of its guards still exists. Otherwise, the lock expires

@@ -198,7 +198,7 @@ impl Locker {
     /// [`cancellation_token`](LockGuard::cancellation_token). The release does not wait for them.
     ///
     /// If `body` succeeds but the servers do not confirm the release, the result is still `Ok`,
-    /// because the lock was valid throughout. The client retries the release in the background.
+    /// because the guard was valid throughout. The client retries the release in the background.
     /// To inspect the release or to [`extend`](LockGuard::extend) the lock manually, hold a guard from
     /// [`acquire`](Self::acquire) instead. To return without waiting for the release, set
     /// [`release_in_background`](crate::LockOptions::release_in_background).

@@ -51,15 +51,21 @@ async fn crowd_on_a_server_that_has_just_frozen_sees_no_contention() {
 #[tokio::test]
 async fn lock_that_expires_while_its_release_waits_is_not_reported_as_lost() {
     let (server, proxy, locker) = start_with_proxy().await;
-    let guard = locker.with_options(ttl(2)).acquire("a").await.unwrap();
+    crate::support::timing::assert_meets_deadline(async || {
+        let guard = locker.with_options(ttl(2)).acquire("a").await.map_err(|e| e.to_string())?;
+        proxy.hold_requests();
+        let expire = async {
+            until_rows(&server, 0, "quorumlock.holders").await;
+            proxy.pass();
+        };
+        let (released, ()) = tokio::join!(biased; guard.release(), expire);
 
-    proxy.hold_requests();
-    let expire = async {
-        until_rows(&server, 0, "quorumlock.holders").await;
-        proxy.pass();
-    };
-    let (released, ()) = tokio::join!(biased; guard.release(), expire);
-    assert!(matches!(released, Err(ReleaseError::Unconfirmed { .. })), "{released:?}");
+        // A timeout is also unconfirmed.
+        let result = format!("{released:?}");
+        let is_unconfirmed = matches!(released, Err(ReleaseError::Unconfirmed { .. }));
+        if is_unconfirmed && result.contains("no such key") { Ok(()) } else { Err(result) }
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -13,6 +13,9 @@ use crate::support::deployment::{Cluster, Deployment, is_master};
 
 /// Exceeds the 5 s after which a replica abandons a manual failover.
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(6);
+/// Twice the node timeout. Until then, Redis counts the votes of a node's previous election, so a node that
+/// is promoted again skips the election, and the others ignore it because of its old epoch.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl Topology for Cluster {
     const NAME: &str = "cluster";
@@ -38,6 +41,7 @@ impl Topology for Cluster {
         match name {
             // The master stops its writes until the replica has all of them, so nothing is lost.
             "switchover" => {
+                sleep(ELECTION_TIMEOUT).await;
                 let _fault = stage.begin(&[0], &[Stall, Quarantine]);
                 switch_over(cluster, replica).await;
                 failover.wait_for_successor(master).await;

@@ -13,8 +13,8 @@ use crate::support::deployment::{Cluster, Deployment, is_master};
 
 /// Exceeds the 5 s after which a replica abandons a manual failover.
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(6);
-/// Twice the node timeout. Until then, Redis counts the votes of a node's previous election, so a node that
-/// is promoted again skips the election, and the others ignore it because of its old epoch.
+/// Twice the node timeout of `Cluster::node`. For this long after an election, Redis reuses its
+/// votes: a node that is promoted again keeps its old epoch, and soon becomes a replica again.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl Topology for Cluster {

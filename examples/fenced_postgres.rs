@@ -110,7 +110,8 @@ async fn open_database() -> Result<Client, Box<dyn Error>> {
 }
 
 async fn connect(masters: &Masters) -> Result<Locker, Box<dyn Error>> {
-    let builder = Locker::builder();
+    // This skips the 10 s quarantine of new servers. Never use it in production.
+    let builder = Locker::builder().new_fleet();
     Ok(match masters.simulated() {
         None => builder.nodes(masters.urls()).connect().await?,
         Some(cluster) => builder.sim(cluster).connect().await?,

@@ -2,7 +2,7 @@
 //! metrics endpoints, and graceful shutdown.
 //!
 //! Start any number of replicas, each with its own `LISTEN` address. `LOCK_URL` names Redis
-//! servers, or PostgreSQL with the `postgres` feature. For other servers, remove `existing_fleet()`.
+//! servers, or PostgreSQL with the `postgres` feature.
 //! The service creates its tables and three accounts, so use an empty database.
 //!
 //! ```sh
@@ -90,12 +90,7 @@ pub(crate) async fn main() -> Outcome {
     #[allow(clippy::disallowed_methods, reason = "this task runs until the process ends")]
     tokio::spawn(limit_memory(metrics.clone()));
     // The service starts even if the lock servers are down. `/ready` fails until they are up.
-    let locker = Locker::builder()
-        .urls(&setting("LOCK_URL")?)
-        .ttl(TTL)
-        // Redis servers that are all empty may have lost held locks, so wait for those to expire.
-        .existing_fleet()
-        .connect_lazy()?;
+    let locker = Locker::builder().urls(&setting("LOCK_URL")?).ttl(TTL).connect_lazy()?;
     let pool = open_database(&setting("DATABASE_URL")?).await?;
     let tasks = TaskTracker::new();
 

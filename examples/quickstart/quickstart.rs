@@ -78,9 +78,11 @@ async fn show(masters: &mut Masters) -> Result<(), Box<dyn Error>> {
 }
 
 async fn connect(masters: &Masters) -> Result<Locker, ConnectError> {
+    // This skips the 10 s quarantine of new servers. Never use it in production.
+    let builder = Locker::builder().new_fleet();
     match masters.simulated() {
-        None => Locker::open(&masters.urls().join(",")).await,
-        Some(cluster) => Locker::builder().sim(cluster).connect().await,
+        None => builder.nodes(masters.urls()).connect().await,
+        Some(cluster) => builder.sim(cluster).connect().await,
     }
 }
 

@@ -46,7 +46,7 @@ pub enum AdmitError {
     },
     /// A client has recorded a long TTL again, which restored the quarantine.
     #[error(
-        "a client of {node} has recorded a TTL of {} s again, so the quarantine continues; lower `ttl` and `max_ttl` in that client, or stop it",
+        "a client of {node} has recorded a TTL of {} s again, so the quarantine continues; lower `max_ttl` in that client, or stop it",
         .ttl.as_secs()
     )]
     TtlInUse {

@@ -18,6 +18,7 @@ pub(crate) mod exit_log;
 pub(crate) mod outage_log;
 pub(crate) mod node_outages;
 pub(crate) mod certificate_advice;
+mod max_ttl_warning;
 pub(crate) mod interface;
 mod batches;
 #[cfg(feature = "cli")]

@@ -44,7 +44,7 @@ impl<S: Store> Subject<S> {
     pub(super) async fn store(&self) -> S {
         let store = (self.connect)();
         let started = Instant::now();
-        let probe = Probe { prefix: self.prefix.clone(), ..Probe::default() };
+        let probe = Probe { prefix: self.prefix.clone(), is_new: true, ..Probe::default() };
         while let Err(error) = store.probe(&probe).await {
             let is_final = matches!(error, StoreError::Rejected(_));
             assert!(!is_final && started.elapsed() < 2 * LIMIT, "the probe failed: {error}");

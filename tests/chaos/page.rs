@@ -16,7 +16,7 @@ use crate::{
 const CAUSES: [(Excuse, &str); 5] = [
     (Excuse::ForcedRelease, "An operator freed a lock whose holder was still running"),
     (Excuse::ClockJump, "A server's clock jumped forward, which expired the lock early"),
-    (Excuse::TotalLoss, "All servers lost their data, and a new client took them for new ones"),
+    (Excuse::DeletedFile, "An operator deleted an SQLite file, and a new client created it again"),
     (
         Excuse::UndetectedLoss,
         "A server lost data undetectably, as in the restore of an etcd backup",

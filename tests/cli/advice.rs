@@ -10,59 +10,26 @@ fn stderr(output: &Output) -> &str {
 
 #[test]
 fn doctor_says_that_jobs_can_repeat_until_the_server_is_persistent() {
-    let fleet = Fleet::with_args(1, &["--appendonly", "no"]);
-    assert!(run(&fleet, &["run", "setup", "true"]).status.success());
-    for (args, status, finding) in
-        [(&["doctor"][..], 1, "to_do"), (&["doctor", "--existing-fleet"], 0, "warnings")]
-    {
-        let (report, code) = json(&fleet, &[args, &["--json"]].concat());
-        assert_eq!(code, status, "{report}");
-        assert!(report["nodes"][0][finding].to_string().contains("repeat jobs"), "{report}");
-    }
+    let fleet = used_fleet(1);
+    let (report, status) = json(&fleet, &["doctor", "--json"]);
+    assert_eq!(status, 0, "{report}");
+    assert!(report["nodes"][0]["warnings"].to_string().contains("repeat jobs"), "{report}");
 
     fleet[0].ok(&["CONFIG", "SET", "appendonly", "yes"]);
-    let output = run(&fleet, &["doctor", "--existing-fleet"]);
+    let output = run(&fleet, &["doctor"]);
     assert!(!text(&output.stdout).contains("repeat jobs"), "{output:?}");
 }
 
 #[test]
 fn doctor_warns_of_two_nodes_once() {
-    let output = run(&Fleet::start(2), &["doctor"]);
+    let output = run(&used_fleet(2), &["doctor"]);
     assert!(output.status.success(), "{output:?}");
     assert_eq!(text(&output.stdout).matches("cannot tolerate a failure").count(), 1, "{output:?}");
 }
 
 #[test]
-fn existing_fleet_quarantines_an_empty_server() {
-    const VARIABLE: &str = "QUORUMLOCK_EXISTING_FLEET";
-    for (flags, value, status) in [
-        (&["--existing-fleet"][..], "0", 69),
-        (&[], "1", 69),
-        (&[], "TRUE", 69),
-        (&[], "false", 0),
-        (&[], "", 0),
-        (&[], "maybe", 64),
-    ] {
-        let fleet = Fleet::start(1);
-        let args = [&["run", "-w", "2s"], flags, &["job", "true"]].concat();
-        let output = quorumlock(&fleet, &args).env(VARIABLE, value).output().unwrap();
-        assert_eq!(output.status.code(), Some(status), "{flags:?} {value}: {output:?}");
-    }
-}
-
-#[test]
-fn existing_fleet_contradicts_new_fleet() {
-    let config = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&config, "new_fleet = true").unwrap();
-    let args = ["status", "--existing-fleet", "--config", config.path().to_str().unwrap()];
-    let output = run(&Fleet::start(1), &args);
-    assert_eq!(output.status.code(), Some(64), "{output:?}");
-    assert!(stderr(&output).contains("remove new_fleet"), "{output:?}");
-}
-
-#[test]
 fn capital_m_is_explained() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     for (period, has_note) in
         [("1M", true), ("1M 2d", true), ("1H30M", false), ("1m", false), ("1Min", false)]
     {
@@ -80,7 +47,7 @@ fn capital_m_is_explained() {
 
 #[test]
 fn script_with_windows_line_ends_is_explained() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let folder = tempfile::tempdir().unwrap();
     let script = folder.path().join("my script");
     for shebang in ["#!/bin/sh", "#!/usr/bin/env sh"] {
@@ -97,7 +64,7 @@ fn script_with_windows_line_ends_is_explained() {
 
 #[test]
 fn close_option_of_flock_is_ignored_and_others_get_no_misleading_tip() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let output = run(&fleet, &["run", "-o", "job", "printenv", "QUORUMLOCK_NAME"]);
     assert_eq!(text(&output.stdout), "job\n", "{output:?}");
 
@@ -110,17 +77,6 @@ fn close_option_of_flock_is_ignored_and_others_get_no_misleading_tip() {
 fn socket_path_with_the_wrong_scheme_is_explained() {
     let output = Command::new(BINARY).args(["status", "--nodes", "redis:///redis.sock"]).output();
     assert!(stderr(&output.unwrap()).contains("redis+unix:///"));
-}
-
-#[test]
-fn doctor_names_max_ttl_as_the_remedy_for_long_ttls() {
-    let fleet = Fleet::with_args(1, &["--appendonly", "no"]);
-    assert!(run(&fleet, &["run", "setup", "true"]).status.success());
-    for args in [&["doctor"][..], &["doctor", "--existing-fleet"]] {
-        let output = run(&fleet, args);
-        let (_, remedy) = text(&output.stdout).split_once("a TTL above 10 s, unless").unwrap();
-        assert!(remedy.contains("max_ttl"), "{output:?}");
-    }
 }
 
 #[test]
@@ -148,7 +104,7 @@ fn mistaken_settings_get_advice_that_is_safe_to_follow() {
 
 #[test]
 fn same_servers_at_other_addresses_work_with_their_old_names() {
-    let fleet = Fleet::start(3);
+    let fleet = used_fleet(3);
     let _held = Held::start(&fleet, &[], "echo $$ >pids; exec sleep 60", 1);
     let published = |index: usize| format!("redis://localhost:{}", fleet[index].port());
     let refused =
@@ -168,7 +124,7 @@ fn same_servers_at_other_addresses_work_with_their_old_names() {
 
 #[test]
 fn raw_key_without_a_ttl_may_be_data() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     fleet[0].set_raw("user:1", "Alice", None);
     let error = tokio::runtime::Runtime::new().unwrap().block_on(async {
         let builder = support::client::builder().urls(&fleet[0].url()).raw_lock_keys();
@@ -179,7 +135,7 @@ fn raw_key_without_a_ttl_may_be_data() {
 
 #[test]
 fn verbose_run_says_for_whom_it_waits() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let held = Held::start(&fleet, &[], "echo $$ >pids; exec sleep 60", 1);
     let holder = format!(":{})", held.quorumlock.id());
     for options in [&[][..], &["--once-per", "1h"]] {
@@ -199,7 +155,7 @@ fn verbose_run_says_for_whom_it_waits() {
 
 #[test]
 fn password_without_its_user_name_is_not_advised_again() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let folder = TempDir::new().unwrap();
     fs::write(folder.path().join("password"), "secret").unwrap();
     let config = folder.path().join("config.toml");
@@ -220,7 +176,7 @@ fn password_without_its_user_name_is_not_advised_again() {
 
 #[test]
 fn job_without_a_schedule_is_pointed_to_its_reset() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     assert!(run(&fleet, &["run", "--once-per", "1h", "report", "true"]).status.success());
     let output = run(&fleet, &["jobs", "run", "report"]);
     assert!(stderr(&output).contains("jobs reset NAME"), "{output:?}");

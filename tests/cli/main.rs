@@ -30,7 +30,13 @@ use serde_json::Value;
 use tempfile::TempDir;
 use test_support as support;
 
-use crate::support::{Fleet, eventually, process::process_state, timing::LIMIT};
+use crate::support::{
+    Fleet,
+    client::{start_fleet, used_fleet},
+    eventually,
+    process::process_state,
+    timing::LIMIT,
+};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_quorumlock");
 

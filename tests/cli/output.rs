@@ -9,7 +9,7 @@ use crate::*;
 
 #[test]
 fn failed_write_is_an_error_but_a_closed_pipe_is_not() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     for args in [
         &["who", "--json"][..],
         &["status"],
@@ -32,7 +32,7 @@ fn failed_write_is_an_error_but_a_closed_pipe_is_not() {
 
 #[test]
 fn each_verbose_flag_adds_a_log_level() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let _held = Held::start(&fleet, &[], "echo $$ > pids; exec sleep 60", 1);
 
     for (flag, expected) in

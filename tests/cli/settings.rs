@@ -20,7 +20,7 @@ fn config_file_sets_names_password_and_identity() {
     let fleet = Fleet::with_args(3, &["--requirepass", "hunter2,/@"]);
     let [a, b, c] = [0, 1, 2].map(|index| fleet[index].addr());
     let config = format!(
-        "password_file = 'secret'\nidentity = 'pod-7'\n[named_nodes]\na = '{a}'\nb = 'REDIS://{b}'\nc = '{c}'"
+        "new_fleet = true\npassword_file = 'secret'\nidentity = 'pod-7'\n[named_nodes]\na = '{a}'\nb = 'REDIS://{b}'\nc = '{c}'"
     );
     let args = ["--verbose", "run", "job", "--", env!("CARGO_BIN_EXE_quorumlock"), "who"];
     let output = configured(&config, "", &args, 0);
@@ -39,7 +39,7 @@ fn config_file_combines_with_the_environment() {
     assert!(
         status(&format!("nodes = ['{}']", other.url()), 0).contains("QUORUMLOCK_NODES overrides")
     );
-    assert!(status("existing_fleet = true", 69).contains("quarantined"));
+    assert!(status("existing_fleet = true", 0).contains("voting"));
     assert!(status("node_timeout = '1h'", 64).contains("node_timeout"));
 }
 
@@ -105,14 +105,64 @@ fn key_prefix_comes_from_the_option_the_variable_or_the_file() {
 #[test]
 fn new_fleet_skips_the_quarantine_after_a_flush() {
     let server = Server::start();
-    configured("", &server.url(), &["run", "job", "true"], 0);
+    start_fleet(&server.url());
     server.ok(&["FLUSHALL"]);
     configured("new_fleet = true", &server.url(), &["run", "-w", "5s", "job", "true"], 0);
 }
 
 #[test]
+fn existing_fleet_overrides_new_fleet_in_the_config_file() {
+    let config = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&config, "new_fleet = true").unwrap();
+    for (flags, variable, status) in [
+        (&["--existing-fleet"][..], "0", 69),
+        (&[], "1", 69),
+        (&[], "TRUE", 69),
+        (&[], "false", 0),
+        (&[], "", 0),
+        (&[], "maybe", 64),
+    ] {
+        let fleet = Fleet::start(1);
+        let wait = if status == 0 { "5s" } else { "0" };
+        let mut command =
+            quorumlock(&fleet, &[&["run", "-w", wait], flags, &["job", "true"]].concat());
+        command.env("QUORUMLOCK_CONFIG", config.path()).env("QUORUMLOCK_EXISTING_FLEET", variable);
+        let output = command.output().unwrap();
+        assert_eq!(output.status.code(), Some(status), "{flags:?} {variable}: {output:?}");
+    }
+}
+
+#[test]
+fn max_ttl_comes_from_the_option_the_variable_or_the_file() {
+    let fleet = used_fleet(1);
+    let config = tempfile::NamedTempFile::new().unwrap();
+    for (file, variable, option, refusal) in [
+        ("", "", &[][..], Some("use --max-ttl, QUORUMLOCK_MAX_TTL or the config file")),
+        ("max_ttl = 30", "", &[], None),
+        ("", "30s\r", &[], None),
+        ("", "", &["--max-ttl", "30"], None),
+        ("max_ttl = 30", "20s", &[], Some("exceeds max_ttl 20s")),
+        ("max_ttl = 30", "30s", &["--max-ttl", "15s"], Some("exceeds max_ttl 15s")),
+        ("max_ttl = 30", "0", &[], Some("QUORUMLOCK_MAX_TTL: must be greater than zero")),
+        ("max_ttl = 30", "", &["--max-ttl", "soon"], Some("expected a duration")),
+    ] {
+        fs::write(&config, file).unwrap();
+        let args = [&["run", "--ttl", "30s"], option, &["job", "true"]].concat();
+        let mut command = quorumlock(&fleet, &args);
+        command.env("QUORUMLOCK_CONFIG", config.path()).env("QUORUMLOCK_MAX_TTL", variable);
+        let output = command.output().unwrap();
+        assert_eq!(
+            output.status.code(),
+            Some(if refusal.is_some() { 64 } else { 0 }),
+            "{output:?}"
+        );
+        assert!(text(&output.stderr).contains(refusal.unwrap_or_default()), "{output:?}");
+    }
+}
+
+#[test]
 fn setting_below_named_nodes_is_refused() {
-    let fleet = Fleet::start(3);
+    let fleet = used_fleet(3);
     let [a, b, c] = [0, 1, 2].map(|index| fleet[index].addr());
     let config = format!("[named_nodes]\na = '{a}'\nb = '{b}'\nc = '{c}'\nkey_prefix = '{a}'");
     let output = configured(&config, "", &["run", "-n", "job", "true"], 64);
@@ -122,6 +172,7 @@ fn setting_below_named_nodes_is_refused() {
 #[test]
 fn max_ttl_caps_the_default_ttl_but_not_an_explicit_one() {
     let server = Server::start();
+    start_fleet(&server.url());
     for command in ["run", "lead"] {
         configured("max_ttl = '9s'", &server.url(), &[command, "job", "true"], 0);
         configured("max_ttl = '9s'", &server.url(), &[command, "--ttl", "10s", "job", "true"], 64);

@@ -40,13 +40,13 @@ async fn etcd() {
 #[tokio::test(flavor = "multi_thread")]
 async fn postgres() {
     let server = Postgres::start();
-    check(3_000, || Locker::builder().urls(&server.tcp_url())).await;
+    check(3_000, || Locker::builder().urls(&server.tcp_url()).new_fleet()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mysql() {
     let server = MySql::start();
-    check(3_000, || Locker::builder().urls(&server.url())).await;
+    check(3_000, || Locker::builder().urls(&server.url()).new_fleet()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -14,7 +14,7 @@ fn warnings<T>(
     let logs = Logs::default();
     let _capture = logs.capture_warnings();
     let kept = Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-        let locker = store.builder().connect_timeout(LIMIT).connect().await.unwrap();
+        let locker = store.builder().new_fleet().connect_timeout(LIMIT).connect().await.unwrap();
         end(&locker, locker.acquire(name).await.unwrap()).await
     });
     drop(kept);

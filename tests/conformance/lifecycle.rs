@@ -8,11 +8,12 @@ use quorumlock::{
 };
 use tokio::time::timeout;
 
-use crate::support::timing::{LIMIT, MS};
+use crate::support::timing::{LIMIT, MINUTE, MS};
 
 /// Takes, renews, hands over and loses a lock, hands over a permit, and shuts down.
 pub(crate) async fn check(builder: impl Fn() -> LockerBuilder) {
-    let client = || connect(builder().renew_every(MS(500)).connect_timeout(LIMIT));
+    let settings = || builder().new_fleet().max_ttl(MINUTE).renew_every(MS(500));
+    let client = || connect(settings().connect_timeout(LIMIT));
     let first = client().await;
     let second = client().await;
 

@@ -26,15 +26,18 @@ async fn invalid_url_lists_are_rejected_without_their_passwords() {
 async fn options_are_applied_or_rejected() {
     let etcds = Etcds::start(1);
     let builder = || -> LockerBuilder { Locker::builder().urls(&url_list(&etcds)) };
-    for (name, builder) in [
-        ("serverless", builder().serverless()),
-        ("existing_fleet", builder().existing_fleet()),
-        ("max_in_flight", builder().max_in_flight(1)),
-    ] {
+    for (name, builder) in
+        [("serverless", builder().serverless()), ("max_in_flight", builder().max_in_flight(1))]
+    {
         let expected: ConnectError = OptionsError::Unsupported { name, backend: "etcd" }.into();
         assert_eq!(builder.connect_lazy().unwrap_err(), expected);
     }
-    let locker = builder().key_prefix("quorumlock/app/").identity("pod-7").connect_lazy().unwrap();
+    let locker = builder()
+        .existing_fleet()
+        .key_prefix("quorumlock/app/")
+        .identity("pod-7")
+        .connect_lazy()
+        .unwrap();
     let _guard = locker.acquire("a/%2F").await.unwrap();
     assert!(
         keys(&mut observer(&etcds).await).await[0].starts_with("quorumlock/app/lock/a%2F%252F/")

@@ -18,6 +18,7 @@ mod acl;
 mod address_reuse;
 mod sentinel;
 mod cluster;
+mod data_loss;
 mod migration;
 mod sharding;
 mod fence;

@@ -67,7 +67,7 @@ async fn held_locks_survive_a_reconnect_while_the_slot_is_migrating() {
 /// Moves the keys, and assigns the slot after `delay`. The locks' TTL is twice [`TTL`].
 async fn hold_across_migration(delay: Duration) {
     let cluster = Cluster::manual(3);
-    let client = builder(&cluster.url()).ttl(2 * TTL).connect().await.unwrap();
+    let client = builder(&cluster.url()).ttl(2 * TTL).max_ttl(2 * TTL).connect().await.unwrap();
     let held = acquire_several(&client).await;
     let migration = cluster.begin_migration();
     migration.move_keys();
@@ -122,7 +122,7 @@ async fn mirrored_locks_are_renewed_after_the_marker_has_moved() {
         server.ok(&["CONFIG", "SET", "maxmemory", "1gb"]);
         server.ok(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]);
     }
-    let client = builder(&cluster.url()).ttl(2 * TTL).connect().await.unwrap();
+    let client = builder(&cluster.url()).ttl(2 * TTL).max_ttl(2 * TTL).connect().await.unwrap();
     let held = acquire_several(&client).await;
     let migration = cluster.begin_migration();
     migration.move_only(&["{quorumlock:}marker", "{quorumlock:}max"]);

@@ -15,7 +15,7 @@ use crate::{
 async fn a_held_lock_survives_a_manual_failover() {
     let deployment = Sentinels::manual();
     // Renewals do not reach the new master until the sentinels agree on it.
-    let client = builder(&deployment.url()).ttl(2 * TTL).connect().await.unwrap();
+    let client = builder(&deployment.url()).ttl(2 * TTL).max_ttl(2 * TTL).connect().await.unwrap();
     let held = acquire(&client, "held").await;
     wait_for("the lock to replicate", || {
         deployment.servers().iter().all(|server| server.exists("quorumlock:lock:held"))

@@ -17,7 +17,7 @@ const PREFIXES: [&str; 3] = ["{quorumlock:}", "{716}{quorumlock:}1/3:", "{26}{qu
 const HOME_MARKER: &str = "{quorumlock:}marker";
 
 fn sharded(cluster: &Cluster, count: usize) -> LockerBuilder {
-    builder(&format!("{}&shards={count}", cluster.url())).new_fleet()
+    builder(&format!("{}&shards={count}", cluster.url()))
 }
 
 async fn connect(cluster: &Cluster) -> Locker {
@@ -115,7 +115,7 @@ async fn dead_shard_affects_only_its_own_names() {
 #[ignore = "slow"]
 async fn locks_of_all_shards_survive_the_failover_of_one() {
     let cluster = Cluster::manual(3);
-    let client = sharded(&cluster, 3).ttl(2 * TTL).connect().await.unwrap();
+    let client = sharded(&cluster, 3).ttl(2 * TTL).max_ttl(2 * TTL).connect().await.unwrap();
     let held = hold_each_shard(&client).await;
 
     cluster.switch_by_hand();
@@ -164,7 +164,8 @@ async fn other_count_gets_no_lock_while_shard_0_is_down() {
 async fn marker_of_another_layout_stops_the_client_and_ends_its_locks() {
     let cluster = Cluster::manual(3);
     let beyond_the_test = Duration::from_secs(60);
-    let client = sharded(&cluster, 3).ttl(beyond_the_test).connect().await.unwrap();
+    let client =
+        sharded(&cluster, 3).ttl(beyond_the_test).max_ttl(beyond_the_test).connect().await.unwrap();
     let held = hold_each_shard(&client).await;
 
     write_another_layout(&cluster);
@@ -180,8 +181,13 @@ async fn marker_of_another_layout_stops_the_client_and_ends_its_locks() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn vote_from_before_a_layout_conflict_grants_no_lock() {
     let cluster = Cluster::manual(3);
-    let client =
-        sharded(&cluster, 3).ttl(2 * LIMIT).node_timeout(LIMIT / 2).connect().await.unwrap();
+    let client = sharded(&cluster, 3)
+        .ttl(2 * LIMIT)
+        .max_ttl(2 * LIMIT)
+        .node_timeout(LIMIT / 2)
+        .connect()
+        .await
+        .unwrap();
     let held = hold_each_shard(&client).await;
 
     // The call is not polled while its vote arrives and the client finds the conflict.

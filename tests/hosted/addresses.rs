@@ -84,9 +84,9 @@ impl FirstAddressOnly {
 #[tokio::test]
 async fn client_process() {
     let Ok(url) = env::var(URL) else { return };
-    let mut builder = Locker::builder().urls(&url).ttl(TTL).connect_timeout(LIMIT / 2);
+    let mut builder = Locker::builder().urls(&url).new_fleet().ttl(TTL).connect_timeout(LIMIT / 2);
     if url.starts_with("redis") {
-        builder = builder.new_fleet().node_timeout(TTL / 2);
+        builder = builder.node_timeout(TTL / 2);
     }
     #[cfg(feature = "rustls")]
     if let Some(ca) = env::var(CA).ok().filter(|ca| !ca.is_empty()) {

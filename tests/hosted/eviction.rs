@@ -10,6 +10,7 @@ use crate::{
         Server,
         checks::key,
         client, eventually,
+        quarantine::connect_despite_quarantine,
         timing::{HOUR, LIMIT},
     },
 };
@@ -24,11 +25,12 @@ fn cache() -> Server {
 async fn first_eviction_under_an_unknown_policy_frees_no_lock() {
     let server = cache();
     let provider = Provider::start(&server, &[NO_POLICY]);
-    let connect = async || {
+    let settings = || {
         let builder = Locker::builder().single_node(provider.url()).node_timeout(LIMIT / 10);
-        builder.ttl(2 * LIMIT).without_renewal().connect().await.unwrap()
+        builder.new_fleet().ttl(2 * LIMIT).max_ttl(2 * LIMIT).without_renewal()
     };
-    let (holder, rival) = (connect().await, connect().await);
+    let holder = settings().connect().await.unwrap();
+    let rival = settings().connect().await.unwrap();
     let guard = holder.acquire("x").await.unwrap();
     run(&server, &["CONFIG", "SET", "maxmemory", "1"]);
     eventually("the eviction", LIMIT, || !server.exists(&key("x")));
@@ -37,7 +39,8 @@ async fn first_eviction_under_an_unknown_policy_frees_no_lock() {
     guard.release().await.unwrap();
 
     run(&server, &["ACL", "SETUSER", "default", "-hset"]);
-    let problems = connect().await.diagnose().await.remove(0).problems.concat();
+    let restricted = connect_despite_quarantine(settings()).await;
+    let problems = restricted.diagnose().await.remove(0).problems.concat();
     assert!(problems.contains("may evict locks"), "{problems}");
 }
 

@@ -7,12 +7,10 @@ use quorumlock::{Locker, NodeState};
 use crate::{
     common::{kill_connections, lock_and_release, single},
     provider::{Provider, Quirk},
-    support::{Server, eventually, timing::LIMIT},
+    support::{Server, client::start_fleet, eventually, timing::LIMIT},
 };
 
 const REFUSES_LOADS: [Quirk; 1] = [Quirk::OutOfMemory("SCRIPT")];
-const USAGE_DIGEST: &str = "53f373391244c6cf7306ff48da955b73aefa08b5";
-const MARK_DIGEST: &str = "158b22afe3ae53b39a1a431a66f848db1e8a5749";
 const POLICIES: [&str; 2] = ["noeviction", "volatile-lru"];
 const TTL: Duration = Duration::from_secs(60);
 
@@ -28,10 +26,6 @@ async fn connect(provider: &Provider) -> Locker {
 
 fn is_full(client: &Locker) -> bool {
     matches!(&client.nodes()[0].state, NodeState::Unwritable { why } if why.contains("OOM"))
-}
-
-fn has_script(server: &Server, digest: &str) -> bool {
-    server.command(&["SCRIPT", "EXISTS", digest]).into_array().remove(0).into_int() == 1
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -82,28 +76,13 @@ async fn scripts_write_nothing_without_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn usage_script_is_only_loaded_once_memory_is_free() {
-    let (server, provider) = start("noeviction");
-    provider.set_quirks(&REFUSES_LOADS);
-    let client = connect(&provider).await;
-    lock_and_release(&client).await;
-    assert!(!has_script(&server, USAGE_DIGEST));
-
-    // Meanwhile, only the marker script reveals a flush, and the server can evict it.
-    server.ok(&["SCRIPT", "FLUSH"]);
-    eventually("the marker script", LIMIT * 2, || has_script(&server, MARK_DIGEST));
-
-    provider.set_quirks(&[]);
-    eventually("the usage script", LIMIT * 2, || has_script(&server, USAGE_DIGEST));
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn restart_and_flush_of_a_full_server_cause_a_quarantine() {
     let faults: [fn(&Server); 2] = [Server::restart, |server| server.ok(&["FLUSHALL"])];
     for fault in faults {
         let (server, provider) = start("noeviction");
         provider.set_quirks(&REFUSES_LOADS);
-        let builder = Locker::builder().single_node(provider.url()).ttl(TTL);
+        let builder = Locker::builder().single_node(provider.url()).ttl(TTL).max_ttl(TTL);
+        start_fleet(&provider.url());
         let client = builder.connect_timeout(LIMIT).connect().await.unwrap();
         lock_and_release(&client).await;
 

@@ -112,7 +112,14 @@ fn quorumlock(url: &str, arguments: &str) -> (bool, String) {
 /// Returns an error if calls were [`LATE`], and panics after any other wrong result.
 async fn check(url: &str, cause: &Cause, inject: impl FnOnce()) -> Result<(), String> {
     // The quarantine must outlast the calls.
-    let locker = Locker::builder().urls(url).ttl(SECOND * 60).connect().await.unwrap();
+    let locker = Locker::builder()
+        .urls(url)
+        .new_fleet()
+        .ttl(SECOND * 60)
+        .max_ttl(SECOND * 60)
+        .connect()
+        .await
+        .unwrap();
     let ticket = locker.acquire("ticket").await.unwrap().detach(HOUR).await.unwrap();
     let schedule = quorumlock::Schedule::every(HOUR);
     let registered = async {

@@ -181,7 +181,7 @@ async fn protected_mode_gets_its_remedy_instead_of_a_longer_wait() {
 #[cfg(feature = "etcd")]
 #[tokio::test]
 async fn option_for_another_backend_names_the_remedy() {
-    let error = Locker::builder().urls("etcd://127.0.0.1:1").existing_fleet().connect_lazy();
+    let error = Locker::builder().urls("etcd://127.0.0.1:1").allow_eviction().connect_lazy();
     assert!(error.unwrap_err().to_string().ends_with("; remove that option"));
 }
 

@@ -10,7 +10,7 @@ use crate::{
     support::{
         Server,
         certificates::Certificates,
-        client::builder,
+        client::{builder, start_fleet_with},
         eventually,
         process::free_port,
         timing::{LIMIT, SECOND},
@@ -45,8 +45,9 @@ async fn redis_client_follows_its_files() {
     let files = Certificates::generate();
     let (server, url) = redis(&files);
     // The holder restores its key during the quarantine, which `new_fleet` would skip.
-    let client = Locker::builder().urls(&url).tls(options(&files));
-    files.assert_client_follows(client, || server.restart()).await;
+    let client = || Locker::builder().urls(&url).tls(options(&files));
+    start_fleet_with(client());
+    files.assert_client_follows(client(), || server.restart()).await;
 }
 
 #[cfg(feature = "etcd")]
@@ -113,7 +114,7 @@ async fn postgres_client_follows_its_files() {
     for client in
         [Locker::builder().urls(&with_paths), Locker::builder().urls(&url).tls(options(&files))]
     {
-        files.assert_client_follows(client, reload).await;
+        files.assert_client_follows(client.new_fleet(), reload).await;
     }
 
     #[cfg(feature = "sqlx")]
@@ -135,7 +136,9 @@ async fn mysql_client_follows_its_files() {
         [format!("--ssl-ca={ca}"), format!("--ssl-cert={cert}"), format!("--ssl-key={key}")];
     let server = crate::support::mysql::MySql::with_args(&settings.each_ref().map(String::as_str));
     let url = format!("{}?ssl-ca={ca}&ssl-cert={cert}&ssl-key={key}", server.url());
-    files.assert_client_follows(Locker::builder().urls(&url), || server.restart()).await;
+    files
+        .assert_client_follows(Locker::builder().urls(&url).new_fleet(), || server.restart())
+        .await;
 }
 
 #[cfg(feature = "cli")]

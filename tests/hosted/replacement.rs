@@ -7,17 +7,16 @@ use tokio::time::sleep;
 
 use crate::{
     provider::{Provider, Quirk},
-    support::{Fleet, Server, timing::LIMIT},
+    support::{Fleet, Server, quarantine::assert_exclusive_after_data_loss, timing::LIMIT},
 };
 
-/// Moves the addresses to servers that have run for 15 s, and ends the old ones after `overlap`.
+/// Moves the addresses to empty standbys that have run for an hour, and ends the old ones after `overlap`.
 async fn assert_one_holder(nodes: usize, overlap: Duration, end: fn(&Server)) {
     let old = Fleet::start(nodes);
     let new = Fleet::start(nodes);
-    let uptime = [Quirk::ConstantInfoField("uptime_in_seconds", "15")];
+    let uptime = [Quirk::ConstantInfoField("uptime_in_seconds", "3600")];
     let addresses: Vec<_> = (0..nodes).map(|node| Provider::start(&old[node], &uptime)).collect();
-    // This resolves to 127.0.0.1, but the client takes it for a host name.
-    let urls: Vec<_> = addresses.iter().map(|to| to.url().replace("127.0.0.1", "127.1")).collect();
+    let urls: Vec<_> = addresses.iter().map(Provider::url).collect();
     let builder = || Locker::builder().urls(&urls.join(",")).connect_timeout(LIMIT);
     builder().new_fleet().connect().await.unwrap().wait_until_ready().await.unwrap();
     let holder = builder().connect().await.unwrap();
@@ -52,4 +51,14 @@ async fn replacement_of_a_server_that_stops_later_has_one_holder() {
 #[ignore = "slow"]
 async fn replacement_of_a_whole_quorum_has_one_holder() {
     assert_one_holder(3, Duration::ZERO, Server::freeze).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn old_and_empty_standby_outwaits_a_holder_that_is_cut_off() {
+    let server = Server::start();
+    let address =
+        Provider::start(&server, &[Quirk::ConstantInfoField("uptime_in_seconds", "3600")]);
+    let settings = || Locker::builder().urls(&address.url());
+    assert_exclusive_after_data_loss(settings, async || server.restart()).await;
 }

@@ -119,6 +119,7 @@ async fn postgres_accepts_an_ipv6_address() {
     server.write("server.key", &files.read("key"));
     server.write("postgresql.auto.conf", "ssl=on");
     server.restart();
+    crate::support::client::start_fleet(&server.url());
 
     let url = server.tcp_url().replace(&format!("127.0.0.1:{}", server.port()), "ADDRESS");
     assert_ipv6_works(&files, server.port(), &url, &[MUTUAL]).await;

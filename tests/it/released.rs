@@ -271,8 +271,13 @@ async fn first_release_program_behaves_the_same() {
     let cluster = SimCluster::with_seed(3, 7);
     cluster.set_persistence(0, Persistence::Always);
     let process: SimClient = cluster.client();
-    let redlock: Redlock =
-        Redlock::builder().new_fleet().sim_client(&process).connect().await.unwrap();
+    let redlock: Redlock = Redlock::builder()
+        .new_fleet()
+        .max_ttl(SECOND * 20)
+        .sim_client(&process)
+        .connect()
+        .await
+        .unwrap();
 
     let mut guard: LockGuard = redlock.acquire_with("a", OPTIONS).await.unwrap();
     let lost: CancellationToken = guard.lost_token();

@@ -197,7 +197,8 @@ fn only_rare_losses_and_wrong_readiness_are_tolerated() {
 #[ignore = "slow"]
 fn checker_reports_planted_violations() {
     let total = Mutex::new(Rates::default());
-    for_each_seed(0, 40, |seed| {
+    // The moments of one history meet the same faults, so the rates of 40 histories vary by 15 points.
+    for_each_seed(0, 200, |seed| {
         let rates = Rates::measure(&run(seed).history, 12);
         total.lock().unwrap().add(&rates);
     });

@@ -13,7 +13,8 @@ use crate::support::timing::{HOUR, MINUTE, MS, SECS};
 
 pub(crate) async fn ten_clients_start_together(url: &str) {
     let starts = (0..10).map(async |index| {
-        let locker = Locker::builder().urls(url).connect_timeout(SECS(30)).connect().await?;
+        let locker =
+            Locker::builder().urls(url).new_fleet().connect_timeout(SECS(30)).connect().await?;
         assert!(locker.is_ready(), "{locker:?}");
         locker.acquire(&format!("name-{index}")).await.unwrap().release().await.unwrap();
         Ok::<_, quorumlock::ConnectError>(())
@@ -66,8 +67,14 @@ impl Store for SlowCommits {
 pub(crate) async fn renewals_share_one_commit(mut profile: Profile, count: u32) {
     profile.locality = Locality::Shared;
     let store = SlowCommits { entries: MemoryStore::new(), profile };
-    let locker =
-        Locker::builder().store(store).ttl(MINUTE).without_renewal().connect().await.unwrap();
+    let locker = Locker::builder()
+        .store(store)
+        .ttl(MINUTE)
+        .max_ttl(MINUTE)
+        .without_renewal()
+        .connect()
+        .await
+        .unwrap();
     let acquire = async |index: u32| locker.acquire(&index.to_string()).await;
     let mut guards = try_join_all((0..count).map(acquire)).await.unwrap();
 

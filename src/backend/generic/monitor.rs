@@ -165,7 +165,7 @@ impl Monitor {
         }
         match reply {
             Ok(_) => NodeState::Voting,
-            Err(error) => state_after(&error),
+            Err(error) => state_after(&error, &self.calls.profile),
         }
     }
 }

@@ -50,7 +50,7 @@ const EVALUATION_INTERVAL: Duration = Duration::from_millis(20);
 const OVERDRAFT_FACTOR: f64 = 1.7;
 
 /// The next step for a client at its limit, on every backend.
-pub(crate) const REMEDY: &str = "hold fewer locks per client, or use a longer TTL";
+pub(crate) const REMEDY: &str = "hold fewer locks per client, or raise the TTL and max_ttl";
 
 #[derive(Debug)]
 enum State {

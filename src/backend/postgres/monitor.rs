@@ -25,6 +25,7 @@ use super::{
 use crate::{
     backend::{
         leased::health::probe_intervals,
+        max_ttl_warning::MaxTtlWarning,
         status::{NodeState, StatusReceiver},
         status_sender::StatusSender,
     },
@@ -59,6 +60,7 @@ pub(super) struct Monitor {
     pub(super) server_clock: watch::Sender<ClockSample>,
     pub(super) inspect_only: bool,
     pub(super) expectation: Expectation,
+    pub(super) max_ttl_warning: MaxTtlWarning,
     /// The schema's revision, as long as probes succeed.
     pub(super) revision: Option<Revision>,
     /// When to check again whether an outdated schema can be upgraded.
@@ -150,6 +152,9 @@ impl Monitor {
         // quarantines itself for long enough. During a quarantine, `after` discards that TTL instead,
         // because sending it again would lengthen a quarantine that an operator has shortened.
         self.expectation = self.expectation.after(quarantine_left, longest_ttl);
+        if !self.inspect_only {
+            self.max_ttl_warning.check(longest_ttl, self.expectation.own_record());
+        }
 
         if quarantine_left.is_zero() {
             replication::check(&self.pool).await?;

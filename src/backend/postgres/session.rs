@@ -29,6 +29,7 @@ use crate::{
             renewal::Renewals,
         },
         local_queue::LocalQueues,
+        max_ttl_warning::MaxTtlWarning,
         outage_log::OutageLog,
         status::StatusReceiver,
         status_sender::StatusSender,
@@ -94,6 +95,7 @@ impl Session {
             server_clock: clock_sender,
             inspect_only,
             expectation,
+            max_ttl_warning: MaxTtlWarning::default(),
             revision: None,
             next_upgrade: Instant::now(),
         };

@@ -86,7 +86,7 @@ impl LockerBuilder {
     /// The option is tested only against local mocks. Upstash is untested, and
     /// [replicates asynchronously](https://upstash.com/docs/redis/features/consistency), so its failovers can lose a write.
     ///
-    /// Implies [`existing_fleet`](Self::existing_fleet), so the first lock on an empty database waits for one TTL.
+    /// [`new_fleet`](Self::new_fleet) has no effect, so an empty database is always quarantined.
     /// The client never sends `CLIENT KILL`.
     ///
     /// The option requires a single standalone or Cluster URL. It does not help if `run_id` differs

@@ -317,7 +317,7 @@ impl Locker {
     /// Reports whether job records have been copied to every restarted node.
     ///
     /// In a rolling restart of Redis nodes, wait for [`RecordCopying::Done`] before you restart the
-    /// next node. To keep held locks, also wait for the longest TTL plus three renewal intervals
+    /// next node. To keep held locks, also wait for `max_ttl` plus three renewal intervals
     /// after the restarted node votes again.
     ///
     /// The call only reads the progress: any connected client may do the copying, unless it is

@@ -160,7 +160,7 @@ async fn extend_outlasts_the_original_expiry(cx: &Context) {
     }
     assert_contended(&b, "lock").await;
 
-    let longer = guard.extend(3 * TTL).await;
+    let longer = guard.extend(2 * TTL).await;
     assert_eq!(guard.remaining() > TTL, longer.is_ok());
     if cx.can_extend_beyond_ttl {
         longer.unwrap();

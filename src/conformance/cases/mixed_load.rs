@@ -37,7 +37,7 @@ async fn frozen_waiter_blocks_no_permit_for_its_ttl(cx: &Context) {
 
     // The waiter has its own thread and runtime. `freeze` blocks that thread until `_thaw` is
     // dropped at the end of the case.
-    let builder = cx.builder().ttl(LONG_TTL);
+    let builder = cx.long_ttl_builder();
     let (freeze, freeze_requested) = tokio::sync::oneshot::channel::<()>();
     let (_thaw, thaw_requested) = mpsc::channel::<()>();
     thread::spawn(move || {

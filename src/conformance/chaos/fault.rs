@@ -25,8 +25,8 @@ pub enum Effect {
     LostLocks,
     /// The nodes may lose job records, or return to older ones.
     LostRecords,
-    /// The nodes lose all their data, so that a new client can mistake them for a new deployment.
-    Emptied,
+    /// An operator deletes or empties an SQLite file, which only the clients that have used it can detect.
+    DeletedFile,
     /// A restore or a repeated Redis request can make a used ticket valid again.
     RevivedTickets,
     /// Requests may run twice, or after a later request of the same client.

@@ -38,8 +38,6 @@ pub struct Profile {
     pub expiry: Duration,
     /// The longest stall that a holder must survive.
     pub survivable_stall: Duration,
-    /// Whether each client detects a loss by itself, so that a new client cannot end its quarantine.
-    pub has_local_quarantine: bool,
     /// Whether time is virtual, so that no time passes between two statements.
     pub is_virtual: bool,
 }
@@ -54,7 +52,6 @@ impl Profile {
             reconnection: Duration::from_secs(6),
             expiry: ttl + Duration::from_secs(4),
             survivable_stall: ttl / 2,
-            has_local_quarantine: false,
             is_virtual: false,
         }
     }

@@ -12,14 +12,13 @@ pub const STALE_WRITE: &str = "stale write";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Setting {
     Default,
-    /// A TTL of 60 s.
+    /// A TTL and `max_ttl` of 60 s.
     LongTtl,
-    /// A TTL of 2 s, so that more happens between two faults.
+    /// A TTL and `max_ttl` of 2 s, so that more happens between two faults.
     ShortTtl,
     WithoutRenewal,
     /// The deployment must make its servers durable.
     TrustDurability,
-    ExistingFleet,
     /// The launcher passes the store a pool.
     FromPool,
     /// The deployment gives some clients the ACL permissions of version 0.1.2.

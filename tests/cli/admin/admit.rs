@@ -24,18 +24,21 @@ async fn admit_ends_the_quarantine_that_doctor_reports() {
     let is_reported = || text(&run(&fleet, &["doctor"]).stdout).contains("quorumlock fleet admit");
     assert_admit(&fleet, &["--yes"], 64, "no record of a fleet");
     let builder = Locker::builder().urls(&fleet[0].url()).node_timeout(LIMIT / 10).max_ttl(HOUR);
-    let locker = builder.connect().await.unwrap();
+    let locker = builder.new_fleet().connect().await.unwrap();
     locker.wait_until_ready().await.unwrap();
-    assert!(!is_reported());
+    assert!(is_reported());
     let options = quorumlock::LockOptions::new().ttl(HOUR);
     let guard = locker.with_options(options).acquire_fenced("long").await.unwrap();
     let token = guard.token();
     assert_admit(&fleet, &["--yes"], 75, "\"long\" is held");
     guard.release().await.unwrap();
-    assert!(is_reported());
+    locker.shutdown().await;
 
+    fleet[0].command(&["SAVE"]);
     fleet[0].kill();
     fleet[0].restart();
+    let settings = Locker::builder().urls(&fleet[0].url()).node_timeout(LIMIT / 10);
+    let locker = settings.connect_lazy().unwrap();
     eventually("the quarantine", LIMIT, || {
         fleet[0].get("quorumlock:marker").is_some_and(|marker| marker.contains("since_ms"))
     });

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::{
-    LIMIT,
+    LIMIT, start_fleet,
     support::{
         Server,
         deployment::{Cluster, Deployment},
@@ -106,7 +106,8 @@ fn doctor_warns_of_a_slow_failover_and_of_a_url_that_bypasses_the_sentinels() {
 fn one_long_ttl_is_named_by_doctor_and_by_the_next_quarantine() {
     let server = Server::with_args(&["--appendonly", "yes"]);
     let url = server.url();
-    succeed(&url, &["run", "--ttl", "60s", "job", "true"]);
+    start_fleet(&url);
+    succeed(&url, &["run", "--max-ttl", "60s", "job", "true"]);
     let report = succeed(&url, &["doctor"]);
     assert!(text(&report.stdout).contains("has recorded a TTL of 60 s"), "{report:?}");
 

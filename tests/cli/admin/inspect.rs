@@ -14,7 +14,7 @@ const WAITS: &str = "echo $$ >pids; exec sleep 60";
 
 #[test]
 fn who_lists_the_holder_of_each_lock() {
-    let fleet = Fleet::start(3);
+    let fleet = used_fleet(3);
     assert_eq!(run(&fleet, &["who"]).status.code(), Some(1));
     assert_eq!(run(&fleet, &["who", "job"]).status.code(), Some(1));
 
@@ -34,7 +34,7 @@ fn who_lists_the_holder_of_each_lock() {
 
 #[test]
 fn missing_lock_on_a_quarantined_node_may_be_reclaimed() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     assert!(run(&fleet, &["run", "job", "true"]).status.success());
     for is_quarantined in [false, true] {
         for args in [&["who"][..], &["who", "--json", "job"], &["free", "--yes", "job"]] {
@@ -42,14 +42,14 @@ fn missing_lock_on_a_quarantined_node_may_be_reclaimed() {
             assert_eq!(output.status.code(), Some(1), "{output:?}");
             assert_eq!(text(&output.stderr).contains("reclaim"), is_quarantined, "{output:?}");
         }
-        fleet[0].ok(&["FLUSHALL"]);
+        fleet[0].del("quorumlock:marker");
     }
 }
 
 #[test]
 #[ignore = "slow"]
 fn free_requires_confirmation() {
-    let fleet = Fleet::start(3);
+    let fleet = used_fleet(3);
     assert_eq!(
         run(&fleet, &["free", "--yes", "job"]).status.code(),
         Some(1),
@@ -90,7 +90,7 @@ fn free_releases_a_cluster_lock() {
 #[test]
 #[ignore = "slow"]
 fn status_lists_voting_nodes() {
-    let fleet = Fleet::start(3);
+    let fleet = used_fleet(3);
     assert!(run(&fleet, &["run", "job", "true"]).status.success(), "the nodes are no strangers");
     let (all, status) = json(&fleet, &["status", "--json"]);
     assert_eq!((&all["can_lock"], status), (&Value::Bool(true), 0));
@@ -107,7 +107,7 @@ fn status_lists_voting_nodes() {
 
 #[test]
 fn doctor_suggests_a_fix_for_each_fault() {
-    let fleet = Fleet::start(3);
+    let fleet = used_fleet(3);
     let (well, status) = json(&fleet, &["doctor", "--json"]);
     assert_eq!((&well["is_well"], status), (&Value::Bool(true), 0), "{well:#}");
 
@@ -138,7 +138,8 @@ fn server_file_is_read_without_leaking_secrets() {
         output.output().unwrap()
     };
     let url = format!("redis://:hunter2@{}", server.addr());
-    let good = format!("nodes = [\"{url}\"]\nkey_prefix = \"shop:\"\nmax_ttl = \"20s\"");
+    let good =
+        format!("nodes = [\"{url}\"]\nnew_fleet = true\nkey_prefix = \"shop:\"\nmax_ttl = \"20s\"");
     assert!(with_file(&good, &["run", "job", "true"]).status.success());
     let keys = server.keys();
     assert!(keys.iter().all(|key| key == "shop:fence:job"), "{keys:?}");

@@ -18,7 +18,7 @@ fn jobs(fleet: &Fleet, args: &str) -> Output {
 
 #[test]
 fn request_is_cancelled_and_the_job_removed() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     // Until the new server votes, a command cannot know that the job does not exist.
     assert!(run(&fleet, &["run", "other", "true"]).status.success());
     for action in ["cancel job", "remove job"] {
@@ -40,9 +40,10 @@ fn request_is_cancelled_and_the_job_removed() {
 
 #[test]
 fn quarantine_is_named_and_a_pause_is_stored() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     // The long TTL makes the quarantine outlast the test.
-    let _holder = Held::start(&fleet, &["--ttl=60s"], "echo $$ >pids; exec sleep 60", 1);
+    let _holder =
+        Held::start(&fleet, &["--ttl=60s", "--max-ttl=60s"], "echo $$ >pids; exec sleep 60", 1);
     fleet[0].restart();
     eventually("the quarantine", LIMIT, || {
         text(&run(&fleet, &["status"]).stdout).contains("quarantined")
@@ -62,7 +63,7 @@ fn stored_error_describes_how_the_command_ended() {
         (&["--", "sh", "-c", "kill -9 $$"][..], "the command was terminated by signal 9"),
         (&["--max-hold=100ms", "sleep", "60"], "it ran for longer than --max-hold"),
     ] {
-        let fleet = Fleet::start(1);
+        let fleet = used_fleet(1);
         let _replica = replica(&fleet, args);
         assert!(jobs(&fleet, "run job").status.success());
         eventually(error, LIMIT, || text(&jobs(&fleet, "status --json").stdout).contains(error));
@@ -71,7 +72,7 @@ fn stored_error_describes_how_the_command_ended() {
 
 #[test]
 fn invalid_period_is_reported_with_its_flag() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     for (period, rule) in [("1ms", "must be at least 2ms"), ("0", "must not be zero")] {
         let output = run(&fleet, &["run", "--once-per", period, "job", "true"]);
         assert_eq!(output.status.code(), Some(64));

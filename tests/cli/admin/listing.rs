@@ -19,21 +19,13 @@ fn inspection_leaves_fresh_servers_unclaimed() {
         }
     }
     assert!(fleet.iter().all(|server| server.command(&["DBSIZE"]).into_int() == 0));
-    assert_eq!(status(&fleet, &["run", "job", "true"]), 0);
-
-    // Only the cached marker script distinguishes these servers from fresh ones.
-    fleet.iter().for_each(|server| server.ok(&["FLUSHALL"]));
-    assert_eq!(status(&fleet, &["status"]), 69);
 }
 
 #[test]
-fn status_checks_script_loading_without_caching_the_marker_script() {
-    let fleet = Fleet::start(1);
-    assert_eq!(status(&fleet, &["run", "job", "true"]), 0);
-    for flush in [&["SCRIPT", "FLUSH"][..], &["FLUSHALL"]] {
-        fleet[0].ok(flush);
-        assert_eq!(status(&fleet, &["status"]), 0);
-    }
+fn status_checks_script_loading() {
+    let fleet = used_fleet(1);
+    fleet[0].ok(&["SCRIPT", "FLUSH"]);
+    assert_eq!(status(&fleet, &["status"]), 0);
     fleet[0].ok(&["ACL", "SETUSER", "default", "-script"]);
     assert_eq!(status(&fleet, &["status"]), 69);
 }
@@ -49,7 +41,7 @@ fn unused_fleet_cannot_lock_at_once_without_all_nodes() {
 
 #[test]
 fn who_shows_permits_and_manual_keys_without_scan() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let server = &fleet[0];
     let _held = Held::start(&fleet, &["--permits", "1"], "echo $$ >pids; exec sleep 60", 1);
     for name in ["job", "job#write", "job#read#64", "job2", "other"] {
@@ -76,7 +68,7 @@ fn who_shows_permits_and_manual_keys_without_scan() {
 #[test]
 #[ignore = "slow"]
 fn jobs_reset_needs_the_lock_and_every_node() {
-    let fleet = Fleet::start(3);
+    let fleet = used_fleet(3);
     let runs = || run(&fleet, &["run", "--once-per", "1h", "report", "echo"]).stdout == b"\n";
     assert!(runs() && !runs());
     let (records, _) = json(&fleet, &["jobs", "--json"]);
@@ -97,7 +89,7 @@ fn jobs_reset_needs_the_lock_and_every_node() {
 #[test]
 #[ignore = "slow"]
 fn jobs_shows_and_controls_a_scheduled_job() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     for action in ["pause", "resume", "run", "status"] {
         assert_eq!(status(&fleet, &["jobs", action, "job"]), 1, "{action}");
     }
@@ -120,7 +112,7 @@ fn jobs_shows_and_controls_a_scheduled_job() {
 
 #[test]
 fn once_per_skips_after_waiting_for_a_run_that_outlasts_the_period() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let script = "echo $$ >>pids; until [ -e finish ]; do sleep 0.1; done";
     let mut first = Held::start(&fleet, &["--once-per", "100ms"], script, 1);
     let args = ["run", "--once-per", "100ms", "job", "false"];

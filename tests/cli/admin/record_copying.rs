@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::{
     LIMIT, run,
     support::{Fleet, eventually, timing::SECOND},
-    text,
+    text, used_fleet,
 };
 
 const FILL: &str =
@@ -20,7 +20,7 @@ fn job_records(fleet: &Fleet) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn status_shows_when_job_records_are_copied() {
-    let fleet = Fleet::start(3);
+    let fleet = used_fleet(3);
     assert_eq!(job_records(&fleet), "copied");
     let builder =
         || Locker::builder().new_fleet().nodes(fleet.urls()).ttl(2 * SECOND).node_timeout(SECOND);

@@ -6,7 +6,7 @@ use quorumlock::{Locker, LockerBuilder, NodeState, Once, ResetError};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    LIMIT, run,
+    LIMIT, run, start_fleet,
     support::{Fleet, Server, eventually},
     text,
 };
@@ -15,7 +15,7 @@ const TTL: Duration = Duration::from_secs(2);
 const MARKER: &str = "quorumlock:marker";
 
 fn builder(urls: &[String]) -> LockerBuilder {
-    Locker::builder().urls(&urls.join(",")).ttl(TTL).node_timeout(TTL / 2)
+    Locker::builder().urls(&urls.join(",")).ttl(TTL).max_ttl(TTL).node_timeout(TTL / 2)
 }
 
 async fn run_job(urls: &[String]) -> Once<()> {
@@ -27,7 +27,7 @@ async fn run_job(urls: &[String]) -> Once<()> {
 
 #[track_caller]
 fn assert_reset(new: &Fleet, options: &[&str], status: i32, message: &str) {
-    let output = run(new, &[&["fleet", "reset"], options].concat());
+    let output = run(new, &[&["fleet", "reset", "--max-ttl=2s"], options].concat());
     assert_eq!(output.status.code(), Some(status), "{output:?}");
     assert!(text(&output.stderr).contains(message), "{output:?}");
 }
@@ -48,7 +48,7 @@ async fn reset_moves_records_and_tokens_and_retires_the_old_nodes() {
         let message = if old_size == 3 { "is unreachable" } else { "waiting" };
         assert_reset(&new, &["--from", &from, "--yes"], 0, message);
         assert!(started.elapsed() > TTL);
-        let locker = builder(&new.urls()).existing_fleet().connect().await.unwrap();
+        let locker = builder(&new.urls()).connect().await.unwrap();
         assert!(locker.is_ready());
         assert!(locker.acquire_fenced("a").await.unwrap().token().get() > ahead_of_the_clock);
         assert_eq!(run_job(&new.urls()).await, Once::AlreadyRan);
@@ -60,7 +60,8 @@ async fn reset_moves_records_and_tokens_and_retires_the_old_nodes() {
 #[tokio::test]
 async fn reset_waits_for_the_longest_old_ttl() {
     let fleet = Fleet::start(1);
-    let locker = builder(&fleet.urls()).ttl(30 * TTL).new_fleet().connect().await.unwrap();
+    let locker =
+        builder(&fleet.urls()).ttl(30 * TTL).max_ttl(30 * TTL).new_fleet().connect().await.unwrap();
     locker.acquire("a").await.unwrap().release().await.unwrap();
     locker.shutdown().await;
 
@@ -70,14 +71,13 @@ async fn reset_waits_for_the_longest_old_ttl() {
 }
 
 #[tokio::test]
-async fn reset_adds_nodes_and_clears_the_recorded_ttl() {
+async fn reset_adds_nodes() {
     let fleet = Fleet::start(3);
     run_job(&fleet.urls()[..2]).await;
     assert!(fleet[0].get(MARKER).unwrap().contains("longest_ttl_ms: 2000"));
     let partial = builder(&fleet.urls()[1..]).prepare_reset(builder(&fleet.urls()[1..])).await;
     assert!(matches!(partial, Err(ResetError::UnlistedNodes { .. })), "{partial:?}");
     assert_reset(&fleet, &["--yes"], 0, "waiting 2.0s");
-    assert_reset(&fleet, &["--yes"], 0, "waiting 1.0s");
     assert_eq!(run_job(&fleet.urls()).await, Once::AlreadyRan);
     fleet[2].kill();
     assert_reset(&fleet, &["--yes"], 69, &fleet[2].addr());
@@ -297,7 +297,7 @@ async fn client_refuses_a_retired_node_that_restarts_empty() {
 #[test]
 fn given_prefix_is_not_dropped_for_the_old_config_file() {
     let (old, new, folder) = (Fleet::start(1), Fleet::start(1), tempfile::tempdir().unwrap());
-    assert!(run(&old, &["run", "job", "true"]).status.success());
+    start_fleet(&old[0].url());
     let file = folder.path().join("old.toml");
     std::fs::write(&file, format!("nodes = [{:?}]", old[0].url())).unwrap();
 
@@ -315,7 +315,7 @@ async fn refused_client_of_a_longer_list_does_not_block_the_reset() {
     for node in [0, 3, 4] {
         new[node].freeze();
     }
-    let refused = builder(&new.urls()).existing_fleet().ttl(30 * TTL).connect_lazy().unwrap();
+    let refused = builder(&new.urls()).ttl(30 * TTL).max_ttl(30 * TTL).connect_lazy().unwrap();
     eventually("markers", LIMIT, || new[1].get(MARKER).and(new[2].get(MARKER)).is_some());
     new[0].thaw();
     let is_refused = |node: usize| matches!(refused.nodes()[node].state, NodeState::Refused { .. });

@@ -17,7 +17,7 @@ fn plant(fleet: &Fleet, name: &str, identity: &str) {
 #[test]
 #[ignore = "slow"]
 fn revoke_ends_the_command_and_waits_for_the_expiry() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let mut held = Held::start(&fleet, &[], "echo $$ >pids; exec sleep 60", 1);
     assert_eq!(run(&fleet, &["revoke", "job"]).status.code(), Some(64));
 
@@ -34,7 +34,7 @@ fn revoke_ends_the_command_and_waits_for_the_expiry() {
 #[test]
 #[ignore = "slow"]
 fn revoke_fails_if_the_holder_restores_its_key_after_a_restart() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     plant(&fleet, "job", "pod-1");
     let revoke =
         quorumlock(&fleet, &["revoke", "-y", "job"]).stderr(Stdio::piped()).spawn().unwrap();
@@ -80,7 +80,7 @@ fn prefix_and_holder_select_locks() {
 #[test]
 fn thousand_locks_take_few_connections_and_show_progress() {
     for (subcommand, progress) in [("free", "released"), ("revoke", "processed 200 of 1000")] {
-        let fleet = Fleet::start(1);
+        let fleet = used_fleet(1);
         let plant =
             "for i = 1, 1000 do redis.call('SET', 'quorumlock:lock:' .. i, ARGV[1], 'EX', 600) end";
         fleet[0].command(&["EVAL", plant, "0", &value_of("pod-7")]);
@@ -104,7 +104,7 @@ fn thousand_locks_take_few_connections_and_show_progress() {
 
 #[test]
 fn name_of_partitions_gets_a_hint() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     plant(&fleet, "orders#member-7", "pod-1");
     for (name, is_hinted) in [("orders", true), ("other", false)] {
         for subcommand in ["who", "revoke", "free"] {
@@ -122,7 +122,7 @@ fn name_of_partitions_gets_a_hint() {
 #[test]
 #[ignore = "slow"]
 fn standby_succeeds_a_revoked_leader() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let folder = tempfile::tempdir().unwrap();
     let log = || fs::read_to_string(folder.path().join("log")).unwrap_or_default();
     let _replicas = ["a", "b"].map(|name| {
@@ -141,7 +141,7 @@ fn standby_succeeds_a_revoked_leader() {
 
 #[test]
 fn advice_on_a_long_ttl_works_in_the_cli() {
-    let output = run(&Fleet::start(1), &["run", "--ttl", "5m", "job", "true"]);
+    let output = run(&used_fleet(1), &["run", "--ttl", "5m", "job", "true"]);
     let advice = text(&output.stderr);
     assert!(advice.contains("config file") && !advice.contains("detach"), "{advice}");
 }
@@ -149,7 +149,7 @@ fn advice_on_a_long_ttl_works_in_the_cli() {
 #[test]
 #[ignore = "slow"]
 fn dead_node_is_reported_once_and_only_jobs_get_advice_on_pausing() {
-    let fleet = Fleet::start(3);
+    let fleet = used_fleet(3);
     assert!(run(&fleet, &["run", "setup", "true"]).status.success());
     let cron = ["cron", "--ttl=2s", "b:job", "* * * * * *", "sleep", "600"];
     let quorumlock = quorumlock(&fleet, &cron).spawn().unwrap();

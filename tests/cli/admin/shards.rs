@@ -7,6 +7,7 @@ use serde_json::Value;
 use crate::{
     BINARY, LIMIT,
     support::{
+        client::start_fleet,
         deployment::{Cluster, Deployment},
         eventually,
     },
@@ -31,6 +32,7 @@ fn succeed(url: &str, args: &[&str]) -> String {
 fn used_cluster() -> (Cluster, String) {
     let cluster = Cluster::manual(3);
     let url = format!("{}&shards=3", cluster.url());
+    start_fleet(&url);
     for name in NAMES {
         succeed(&url, &["run", "--once-per", "1h", name, "true"]);
     }
@@ -75,7 +77,7 @@ fn reports_cover_every_shard_and_name_a_dead_one() {
 fn fleet_admit_covers_every_shard_and_fleet_reset_is_refused() {
     let (cluster, url) = used_cluster();
     for name in NAMES {
-        succeed(&url, &["run", "--ttl", "50s", name, "true"]);
+        succeed(&url, &["run", "--max-ttl", "50s", name, "true"]);
     }
     let long_ttls = || {
         let has_long_ttl = cluster.servers()[..3].iter().filter(|server| {

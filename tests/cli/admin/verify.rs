@@ -10,9 +10,9 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::{
-    LIMIT, quorumlock, run, signal,
+    LIMIT, quorumlock, run, signal, start_fleet,
     support::{Fleet, Server, acl::user_url, eventually},
-    text,
+    text, used_fleet,
 };
 
 fn start(fleet: &Fleet) -> Child {
@@ -40,7 +40,7 @@ fn locks(server: &Server) -> Vec<String> {
 #[test]
 #[ignore = "slow"]
 fn verify_passes_while_a_minority_fails() {
-    let fleet = Fleet::start(3);
+    let fleet = used_fleet(3);
     let verify = start(&fleet);
     wait_for_grants(&fleet[0]);
     fleet[2].kill();
@@ -55,6 +55,7 @@ fn verify_passes_while_a_minority_fails() {
 #[test]
 fn verify_fails_if_a_clock_jump_allows_two_holders() {
     let fleet = Fleet::with_clocks(1);
+    start_fleet(&fleet[0].url());
     let mut verify = start(&fleet);
     wait_for_grants(&fleet[0]);
     // The holder may notice first, so the jump is repeated after each progress line.
@@ -92,7 +93,7 @@ fn assert_well_formed(svg: &str) {
 #[test]
 #[ignore = "slow"]
 fn verify_all_passes_and_cleans_up_without_scan() {
-    let (fleet, folder) = (Fleet::start(1), tempfile::tempdir().unwrap());
+    let (fleet, folder) = (used_fleet(1), tempfile::tempdir().unwrap());
     let (url, config) = (user_url(&fleet[0], "locks", &[]), folder.path().join("config.toml"));
     // On a busy machine, the default timeout could end the test in an outage.
     fs::write(&config, "node_timeout = 2").unwrap();
@@ -113,7 +114,7 @@ fn verify_all_passes_and_cleans_up_without_scan() {
 #[test]
 #[ignore = "slow"]
 fn verify_all_fails_and_plots_if_a_lock_key_is_deleted() {
-    let (fleet, folder) = (Fleet::start(1), tempfile::tempdir().unwrap());
+    let (fleet, folder) = (used_fleet(1), tempfile::tempdir().unwrap());
     let plot = folder.path().join("plot.svg");
     let verify = start_all(quorumlock(&fleet, &["verify", "--plot"]).arg(&plot));
     // A holder may end before its successor starts, so one deletion is not enough.
@@ -139,7 +140,7 @@ fn verify_all_fails_and_plots_if_a_lock_key_is_deleted() {
 
 #[test]
 fn verify_all_refuses_invalid_options_before_it_locks() {
-    let (fleet, folder) = (Fleet::start(1), tempfile::tempdir().unwrap());
+    let (fleet, folder) = (used_fleet(1), tempfile::tempdir().unwrap());
     let [plot, unwritable] = ["a.svg", "missing/a.svg"].map(|name| folder.path().join(name));
     for (args, message) in [
         (&["--plot", plot.to_str().unwrap()][..], "--all"),

@@ -18,7 +18,7 @@ use crate::support::{
 };
 
 const PAGE: &str = include_str!("../../../docs/migration.md");
-const WARM_UP: &str = "run --existing-fleet orders:warm-up true";
+const WARM_UP: &str = "run orders:warm-up true";
 const QUARANTINE: Duration = Duration::from_secs(10);
 /// How often each replica takes the lock before the rollout continues.
 const TURNS: u32 = 10;
@@ -67,8 +67,7 @@ include!("manual.rs");
 
 /// A client with the settings of the production checklist.
 fn client(fleet: &Fleet, is_raw: bool) -> Locker {
-    let builder =
-        Locker::builder().nodes(fleet.urls()).existing_fleet().node_timeout(GENEROUS_TIMEOUT);
+    let builder = Locker::builder().nodes(fleet.urls()).node_timeout(GENEROUS_TIMEOUT);
     let builder = if is_raw { builder.raw_lock_keys() } else { builder };
     builder.connect_lazy().unwrap().with_options(LockOptions::new().max_hold(MINUTE))
 }

@@ -23,9 +23,12 @@ fn start_server(fleet: &Fleet, action: &[&str]) -> Held {
 
 #[test]
 fn descendants_receive_sigterm_only_after_the_command_has_exited() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     for action in [&["run", "a"][..], &["lead", "b"], &["cron", "c", "* * * * * *"]] {
-        let mut held = start_server(&fleet, &[action, &["--single-child", "--ttl=1m"]].concat());
+        let mut held = start_server(
+            &fleet,
+            &[action, &["--single-child", "--ttl=1m", "--max-ttl=1m"]].concat(),
+        );
         signal(held.quorumlock.id(), Signal::TERM);
         eventually("the server to drain", LIMIT, || has_file(&held, "draining"));
         // The worker has had several turns by the time that another command has run.
@@ -42,7 +45,7 @@ fn descendants_receive_sigterm_only_after_the_command_has_exited() {
 
 #[test]
 fn descendants_receive_sigterm_at_once_by_default() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let held = start_server(&fleet, &["lead", "a"]);
     signal(held.quorumlock.id(), Signal::TERM);
     eventually("the worker's signal", LIMIT, || has_file(&held, "worker"));
@@ -50,7 +53,7 @@ fn descendants_receive_sigterm_at_once_by_default() {
 
 #[test]
 fn lost_lock_still_terminates_the_descendants() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let mut held = start_server(&fleet, &["run", "a", "--single-child"]);
     fleet[0].command(&["DEL", "quorumlock:lock:a"]);
     eventually("the worker's signal", LIMIT, || has_file(&held, "worker"));
@@ -60,12 +63,12 @@ fn lost_lock_still_terminates_the_descendants() {
 
 #[test]
 fn reload_is_not_repeated_for_the_descendants_after_a_normal_exit() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let script = r#"
         trap 'sh -c "sleep 0.3; echo >finished" & exit 0' HUP
         echo $$ >>pids
         while :; do sleep 0.05; done"#;
-    let mut held = Held::start(&fleet, &["--single-child", "--ttl=1m"], script, 1);
+    let mut held = Held::start(&fleet, &["--single-child", "--ttl=1m", "--max-ttl=1m"], script, 1);
     signal(held.quorumlock.id(), Signal::HUP);
     assert_eq!(held.status(), 0);
     assert!(has_file(&held, "finished"));
@@ -73,7 +76,7 @@ fn reload_is_not_repeated_for_the_descendants_after_a_normal_exit() {
 
 #[test]
 fn descendants_receive_the_signal_that_stopped_the_command_but_no_earlier_reload() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     // Background jobs of a shell ignore SIGQUIT unless it is reset.
     let script = r#"
         trap 'echo >reloaded' HUP
@@ -86,7 +89,8 @@ fn descendants_receive_the_signal_that_stopped_the_command_but_no_earlier_reload
         echo $$ >>pids
         while :; do sleep 0.05; done"#;
     for (stop, file) in [(Signal::TERM, "terminated"), (Signal::QUIT, "quit")] {
-        let mut held = Held::start(&fleet, &["--single-child", "--ttl=1m"], script, 2);
+        let mut held =
+            Held::start(&fleet, &["--single-child", "--ttl=1m", "--max-ttl=1m"], script, 2);
         signal(held.quorumlock.id(), Signal::HUP);
         eventually("the reload", LIMIT, || has_file(&held, "reloaded"));
         signal(held.quorumlock.id(), stop);

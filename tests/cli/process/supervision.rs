@@ -29,7 +29,7 @@ fn delete_locks(fleet: &Fleet) {
 #[test]
 #[ignore = "slow"]
 fn exit_status_reports_the_outcome() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let status = |args: &[&str]| run(&fleet, args).status.code().unwrap();
     let name_and_token = "test $QUORUMLOCK_NAME = a:b && test $QUORUMLOCK_TOKEN -gt 0 && exit 3";
     assert_eq!(status(&["run", "a:b", "--", "sh", "-c", name_and_token]), 3);
@@ -56,7 +56,7 @@ fn exit_status_reports_the_outcome() {
 #[test]
 #[ignore = "slow"]
 fn permits_limit_concurrent_commands() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let held = || Held::start(&fleet, &["--permits", "2"], "echo $$ >pids; exec sleep 60", 1);
     let both = [held(), held()];
     let third = run(&fleet, &["run", "-n", "--permits", "2", "job", "true"]);
@@ -72,7 +72,7 @@ fn permits_limit_concurrent_commands() {
 #[test]
 #[ignore = "slow"]
 fn lock_loss_terminates_the_command_and_its_children() {
-    let fleet = Fleet::start(3);
+    let fleet = used_fleet(3);
     let gentle = "
         sh -c 'echo $$ >>pids; exec sleep 60' &
         trap 'echo >ended; exit 0' TERM
@@ -92,7 +92,7 @@ fn lock_loss_terminates_the_command_and_its_children() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn command_stops_before_expiry_when_nodes_are_unresponsive() {
-    let fleet = Fleet::start(3);
+    let fleet = used_fleet(3);
     let mut held = stubborn(&fleet);
     let (took, stall) = measure_stall(async {
         fleet.iter().for_each(Server::freeze);
@@ -110,7 +110,7 @@ async fn command_stops_before_expiry_when_nodes_are_unresponsive() {
 #[test]
 #[ignore = "slow"]
 fn a_command_does_not_outlive_the_lock_of_a_killed_or_stopped_quorumlock() {
-    let fleet = Fleet::start(3);
+    let fleet = used_fleet(3);
     for deadly in [Signal::KILL, Signal::STOP] {
         let held = stubborn(&fleet);
         signal(held.quorumlock.id(), deadly);
@@ -121,7 +121,7 @@ fn a_command_does_not_outlive_the_lock_of_a_killed_or_stopped_quorumlock() {
 
 #[test]
 fn a_command_ends_with_its_watcher() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let mut held = Held::start(&fleet, &[], &format!("echo $PPID >watcher{STUBBORN}"), 2);
     let watcher = fs::read_to_string(held.folder.path().join("watcher")).unwrap();
     signal(watcher.trim().parse().unwrap(), Signal::KILL);
@@ -131,9 +131,9 @@ fn a_command_ends_with_its_watcher() {
 
 #[test]
 fn loss_detected_at_release_is_reported() {
-    let fleet = Fleet::start(3);
+    let fleet = used_fleet(3);
     let waits = "echo $$ >pids; while ! test -e go; do sleep 0.01; done";
-    let mut held = Held::start(&fleet, &["--ttl", "60s"], waits, 1);
+    let mut held = Held::start(&fleet, &["--ttl=60s", "--max-ttl=60s"], waits, 1);
     delete_locks(&fleet);
     fs::write(held.folder.path().join("go"), "").unwrap();
     assert_eq!(held.status(), 70);
@@ -141,7 +141,7 @@ fn loss_detected_at_release_is_reported() {
 
 #[test]
 fn signals_go_to_the_command_and_end_a_wait_for_the_lock() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let traps = "
         trap 'echo >told' USR1
         trap 'exit 7' TERM
@@ -164,7 +164,7 @@ fn signals_go_to_the_command_and_end_a_wait_for_the_lock() {
 
 #[test]
 fn background_processes_stop_before_the_release() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let leaves = "
         echo -n >pids
         sh -c 'echo $$ >>pids; sleep 0.2; echo >written' &
@@ -177,7 +177,7 @@ fn background_processes_stop_before_the_release() {
 
 #[test]
 fn reelected_leader_restarts_its_command() {
-    let fleet = Fleet::start(3);
+    let fleet = used_fleet(3);
     let script = "echo $$ >>pids; exec sleep 60";
     let mut leader = Held::begin(&fleet, &["lead", "--ttl", "4s"], script, 1);
     delete_locks(&fleet);
@@ -192,7 +192,7 @@ fn reelected_leader_restarts_its_command() {
 #[test]
 #[ignore = "slow"]
 fn a_command_runs_once_in_each_period_if_it_succeeds() {
-    let fleet = Fleet::start(3);
+    let fleet = used_fleet(3);
     let once = |options: &[&str], script| {
         let args = [&["run", "--once-per", "1d"], options, &["job", "sh", "-c", script]].concat();
         run(&fleet, &args)
@@ -212,7 +212,7 @@ fn a_command_runs_once_in_each_period_if_it_succeeds() {
 
 #[test]
 fn completed_job_is_skipped_even_if_its_lock_is_held() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let once = |program: &str| run(&fleet, &["run", "-n", "--once-per", "1d", "job", program]);
     assert!(once("true").status.success());
     let _held = Held::start(&fleet, &[], "echo $$ >pids; exec sleep 60", 1);
@@ -223,7 +223,7 @@ fn completed_job_is_skipped_even_if_its_lock_is_held() {
 #[cfg(target_os = "linux")]
 #[test]
 fn command_reads_from_the_terminal_and_restores_it() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let quorumlock = env!("CARGO_BIN_EXE_quorumlock");
     let reads = format!("{quorumlock} run job sh -c 'read a; echo one $a'; read b; echo two $b");
     let mut script = Command::new("timeout");
@@ -240,7 +240,7 @@ fn command_reads_from_the_terminal_and_restores_it() {
 
 #[test]
 fn only_a_command_with_a_permit_receives_its_number() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let printed = |args: &[&str]| {
         let args = [&["run"], args, &["sh", "-c", "echo ${QUORUMLOCK_PERMIT-unset}"]].concat();
         let output = quorumlock(&fleet, &args).env("QUORUMLOCK_PERMIT", "9").output().unwrap();
@@ -261,7 +261,7 @@ fn only_a_command_with_a_permit_receives_its_number() {
 
 #[test]
 fn readers_share_a_lock_that_a_writer_holds_alone() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let status = |mode: &str| run(&fleet, &["run", "-n", mode, "job", "true"]).status.code();
     let script = "echo $QUORUMLOCK_TOKEN >token; echo $$ >pids; exec sleep 60";
     for (mode, lock, reader) in [("--read", "job#read#", 0), ("--write", "job#write", 75)] {

@@ -48,8 +48,19 @@ fn group(process: u32) -> Pid {
 }
 
 #[test]
+fn first_run_says_why_it_waits() {
+    for options in ["-n", "-n --once-per 1h"] {
+        let fleet = Fleet::start(1);
+        let mut terminal = Terminal::open(&fleet);
+        terminal.press(&format!("\"$Q\" run {options} job true\n"), "in tests only, new_fleet");
+        assert!(terminal.screen().contains("waiting for a quorum"), "{}", terminal.screen());
+        terminal.press("\x03", "status=130>");
+    }
+}
+
+#[test]
 fn ctrl_c_stops_a_shell_loop() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let mut terminal = Terminal::open(&fleet);
     for (shell, wrapper) in [(".", ""), ("bash", ""), ("sh", ""), ("bash", "timeout 60")] {
         let script = format!(
@@ -64,7 +75,7 @@ fn ctrl_c_stops_a_shell_loop() {
 
 #[test]
 fn ctrl_c_is_delivered_once() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let mut terminal = Terminal::open(&fleet);
     // Signals are forwarded in order, so a duplicate SIGINT would arrive before SIGUSR1.
     let script = r"parent=$(cut -d' ' -f4 /proc/$PPID/stat)
@@ -77,7 +88,7 @@ fn ctrl_c_is_delivered_once() {
 
 #[test]
 fn pager_reads_the_terminal_while_the_command_runs() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let mut terminal = Terminal::open(&fleet);
     let pager = "sh -c 'read a; echo page $a; read key </dev/tty; echo got $key'";
     terminal.press(&format!("\"$Q\" run x yes | {pager}; echo first=$PIPESTATUS\n"), "page y");
@@ -88,7 +99,7 @@ fn pager_reads_the_terminal_while_the_command_runs() {
 #[test]
 #[ignore = "slow"]
 fn suspended_command_resumes_or_ends_before_its_lock() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let mut terminal = Terminal::open(&fleet);
     let job = "sh -c 'echo $$ >pids; echo $PPID >>pids; echo in $0; read a; exit $a'";
     terminal.press(&format!("\"$Q\" run x {job}\n"), "in sh");
@@ -109,7 +120,7 @@ fn suspended_command_resumes_or_ends_before_its_lock() {
 
 #[test]
 fn ctrl_z_that_reaches_the_watcher_stops_the_whole_job() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let mut terminal = Terminal::open(&fleet);
     let job = "sh -c 'echo $$ >pids; echo $PPID >>pids; echo in $0; read a; exit $a'";
     terminal.press(&format!("\"$Q\" run x {job}\n"), "in sh");
@@ -124,7 +135,7 @@ fn ctrl_z_that_reaches_the_watcher_stops_the_whole_job() {
 
 #[test]
 fn prompt_accepts_any_spelling_of_yes_and_reports_a_refusal() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let _held = Held::start(&fleet, &[], "echo $$ >pids; exec sleep 60", 1);
     let mut terminal = Terminal::open(&fleet);
     for command in ["fleet admit", "free job"] {

@@ -10,7 +10,7 @@ fn bash(fleet: &Fleet, script: &str) -> Output {
 
 #[test]
 fn arguments_after_the_command_name_belong_to_the_command() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let script = r#"
         echo 'printf "[%s]" "$@"' >no-shebang; chmod +x no-shebang; PATH=$PATH:$PWD
         for first in -n -h --nodes -- ''; do "$Q" run x ./no-shebang "$first" -w; done
@@ -24,7 +24,7 @@ fn arguments_after_the_command_name_belong_to_the_command() {
 
 #[test]
 fn command_inherits_descriptors_and_ignored_signals() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     // The last 31 bits are the standard signals.
     let probe = r"bash -c 'cat; cat <&7; ls /proc/self/fd; yes | true; echo $PIPESTATUS
         for set in $(grep -E ^Sig.[gl][nk] /proc/self/status | cut -f2); do echo $((0x$set & 0x7fffffff)); done'";
@@ -38,7 +38,7 @@ fn command_inherits_descriptors_and_ignored_signals() {
 
 #[test]
 fn ignored_sigchld_does_not_hide_a_failure() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     for _ in 0..2 {
         let script = r#"env --ignore-signal=CHLD "$Q" run --once-per 1d x sh -c 'exit 3'"#;
         assert_eq!(bash(&fleet, script).status.code(), Some(3));
@@ -47,7 +47,7 @@ fn ignored_sigchld_does_not_hide_a_failure() {
 
 #[test]
 fn descendants_in_other_groups_and_sessions_are_terminated() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let script = format!(
         r#"job='trap "" TERM; echo $$ >>pids; exec sleep 60'
         trap 'exit 0' TERM; echo $PPID >watcher
@@ -70,7 +70,7 @@ fn descendants_in_other_groups_and_sessions_are_terminated() {
 
 #[test]
 fn only_daemons_survive_a_normal_exit() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let script = "exec >/dev/null 2>&1; setsid sleep 60 3>&- & echo $! >&3; timeout 60 sleep 60 3>&- & echo $! >&3";
     let output = bash(&fleet, &format!(r#""$Q" run --ttl 4s x sh -c '{script}' 3>&1"#));
     let pids: Vec<u32> = text(&output.stdout).lines().map(|id| id.parse().unwrap()).collect();
@@ -82,7 +82,7 @@ fn only_daemons_survive_a_normal_exit() {
 
 #[test]
 fn inherited_children_and_orphans_are_reaped() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let script = r#"sleep 60 & exec "$Q" run x sh -c '
         orphan=$(sleep 60 >/dev/null & echo $!); kill $0 $orphan
         while [ -e /proc/$0 ] || [ -e /proc/$orphan ]; do sleep 0.01; done' $!"#;
@@ -91,13 +91,16 @@ fn inherited_children_and_orphans_are_reaped() {
 
 #[test]
 fn max_hold_allows_the_full_time_and_keeps_the_lock_during_termination() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     assert!(
-        run(&fleet, &["run", "--ttl", "60s", "--max-hold", "15s", "x", "sleep", "0.3"])
-            .status
-            .success()
+        run(
+            &fleet,
+            &["run", "--ttl=60s", "--max-ttl=60s", "--max-hold", "15s", "x", "sleep", "0.3"]
+        )
+        .status
+        .success()
     );
-    let script = r#""$Q" run --ttl 60s --max-hold 1 x sh -c '
+    let script = r#""$Q" run --ttl 60s --max-ttl 60s --max-hold 1 x sh -c '
         check() { "$Q" run -n x true; echo $?; }; trap check TERM; sleep 60 & wait'"#;
     let output = bash(&fleet, script);
     assert_eq!((output.status.code(), text(&output.stdout)), (Some(70), "75\n"));
@@ -107,7 +110,7 @@ fn max_hold_allows_the_full_time_and_keeps_the_lock_during_termination() {
 #[test]
 #[ignore = "slow"]
 fn surprising_outcomes_print_one_escaped_line() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     for (script, expected) in [
         (r#""$Q" run a "$Q" run b "$Q" run -w 3 -E 0 a true"#, "nested"),
         (r#""$Q" run e "$Q" run -n e true"#, "nested"),
@@ -138,7 +141,7 @@ fn surprising_outcomes_print_one_escaped_line() {
 
 #[test]
 fn linux_signals_are_forwarded() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     for sent in [Signal::POWER, Signal::IO] {
         let script =
             format!("trap 'exit 7' {}; echo $$ >pids; while :; do sleep 0.05; done", sent.as_raw());
@@ -150,7 +153,7 @@ fn linux_signals_are_forwarded() {
 
 #[test]
 fn options_of_flock_work_or_are_explained() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let script = r#"
         export SHELL=/bin/sh
         "$Q" run -x -n x -c 'echo $QUORUMLOCK_NAME | tr x y'
@@ -166,7 +169,7 @@ fn options_of_flock_work_or_are_explained() {
 
 #[test]
 fn quoted_command_line_gets_advice() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let output = run(&fleet, &["run", "job", "echo ran"]);
     assert_eq!(output.status.code(), Some(127), "{output:?}");
     assert!(text(&output.stderr).contains("remove the quotes"), "{output:?}");

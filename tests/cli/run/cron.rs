@@ -12,7 +12,7 @@ fn replica(fleet: &Fleet, script: &str) -> Held {
 
 #[test]
 fn each_occurrence_runs_on_one_replica() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let script = "test $QUORUMLOCK_TOKEN -gt 0 && echo $QUORUMLOCK_SCHEDULED_AT >>pids";
     let replicas = [replica(&fleet, script), replica(&fleet, script)];
     let mut times = Vec::new();
@@ -30,7 +30,7 @@ fn each_occurrence_runs_on_one_replica() {
 
 #[test]
 fn lost_run_ends_before_the_next_and_a_signal_ends_the_scheduler() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let mut held = replica(&fleet, "[ -e pids ] || trap '' TERM; echo $$ >>pids; exec sleep 60");
     let pids = || read_pids(held.folder.path());
     eventually("the first run", LIMIT, || pids().len() == 1);
@@ -45,7 +45,7 @@ fn lost_run_ends_before_the_next_and_a_signal_ends_the_scheduler() {
 
 #[test]
 fn mistakes_are_reported_at_startup() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let wrong_password = format!("--nodes=redis://no:bad-key@{}", fleet[0].addr());
     for (args, status, cause) in [
         (["cron", "x", "0 25 * * *", "--", "true"], 64, "hour"),

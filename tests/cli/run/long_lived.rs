@@ -85,7 +85,7 @@ fn outage_and_rejected_password_are_reported_and_the_file_is_reread() {
 
 #[test]
 fn failed_run_is_reported_once() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let script = "[ -e pids ] || { echo $$ >pids; exit 3; }; echo $$ >>pids";
     let held = start(&fleet, CRON, "", script);
     held.wait_for_starts(2);
@@ -94,7 +94,7 @@ fn failed_run_is_reported_once() {
 
 #[test]
 fn command_that_cannot_start_is_refused_without_a_server() {
-    let (fleet, folder) = (Fleet::start(1), tempfile::tempdir().unwrap());
+    let (fleet, folder) = (used_fleet(1), tempfile::tempdir().unwrap());
     fleet[0].kill();
     for (name, content, mode) in [
         ("plain", "true\n", 0o644),
@@ -128,7 +128,7 @@ fn command_that_cannot_start_is_refused_without_a_server() {
 fn signal_that_the_command_survived_does_not_end_the_candidacy() {
     support::process::stop_ignoring(Signal::HUP);
     for args in [LEAD, CRON] {
-        let fleet = Fleet::start(1);
+        let fleet = used_fleet(1);
         let held = start(&fleet, args, "", WORKER);
         held.wait_for_starts(1);
         signal(held.quorumlock.id(), Signal::HUP);
@@ -141,7 +141,7 @@ fn signal_that_the_command_survived_does_not_end_the_candidacy() {
 #[test]
 #[ignore = "slow"]
 fn sigterm_ends_the_candidacy_even_if_the_lock_is_lost_first() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let script =
         "trap 'echo slow >&2; trap - TERM' TERM; echo $$ >>pids; while :; do sleep 0.1; done";
     let mut held = start(&fleet, LEAD, "", script);
@@ -154,7 +154,7 @@ fn sigterm_ends_the_candidacy_even_if_the_lock_is_lost_first() {
 
 #[test]
 fn drain_lets_the_run_finish_and_starts_no_other() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let mut held = start(&fleet, &[CRON, &["--drain=1h"]].concat(), "", WORKER);
     held.wait_for_starts(1);
     signal(held.quorumlock.id(), Signal::TERM);
@@ -167,7 +167,7 @@ fn drain_lets_the_run_finish_and_starts_no_other() {
 #[test]
 fn run_that_outlasts_the_drain_is_not_complete() {
     for (drain, is_signalled_twice) in [("--drain=200ms", false), ("--drain=1h", true)] {
-        let fleet = Fleet::start(1);
+        let fleet = used_fleet(1);
         let mut held = start(&fleet, &[CRON, &[drain]].concat(), "", WORKER);
         held.wait_for_starts(1);
         signal(held.quorumlock.id(), Signal::TERM);
@@ -183,7 +183,7 @@ fn run_that_outlasts_the_drain_is_not_complete() {
 #[test]
 #[ignore = "slow"]
 fn first_run_is_caught_up_when_the_server_is_late() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     fleet[0].kill();
     let due = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() + 5;
     let schedule = format!("{} {} * * * *", due % 60, due / 60 % 60);
@@ -198,7 +198,7 @@ fn first_run_is_caught_up_when_the_server_is_late() {
 
 #[test]
 fn standby_logs_its_wait_and_its_election() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let leader = start(&fleet, LEAD, "", WORKER);
     leader.wait_for_starts(1);
     let standby = start(&fleet, LEAD, "", WORKER);
@@ -211,7 +211,7 @@ fn standby_logs_its_wait_and_its_election() {
 
 #[test]
 fn cron_logs_its_time_zone_and_next_run() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     for (options, zone, expected, has_hint) in [
         (&[][..], "UTC", "T03:00:00+00:00", true),
         (&["--tz", "UTC"], "UTC", "T03:00:00+00:00", false),
@@ -231,7 +231,7 @@ fn cron_logs_its_time_zone_and_next_run() {
 #[test]
 #[ignore = "slow"]
 fn standby_that_starts_in_a_quarantine_logs_its_wait_for_the_leader() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let leader = start(&fleet, LEAD, "", WORKER);
     leader.wait_for_starts(1);
 

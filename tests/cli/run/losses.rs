@@ -6,7 +6,7 @@ use crate::{support::Server, *};
 
 /// Runs a command that waits, causes a `fault` once it runs, and returns stderr.
 fn stderr_after(options: &[&str], fault: impl FnOnce(&Server)) -> (String, String) {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let folder = tempfile::tempdir().unwrap();
     let script = ["job", "sh", "-c", "echo $$ >pids; exec sleep 60"];
     let mut command = quorumlock(&fleet, &[&["run"], options, &script].concat());

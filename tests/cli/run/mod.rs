@@ -4,4 +4,4 @@ mod cron;
 mod long_lived;
 mod losses;
 mod outages;
-mod young_server;
+mod new_servers;

@@ -8,8 +8,8 @@ const MODES: [&[&str]; 3] = [&[], &["--once-per", "1h"], &["--permits", "2"]];
 
 /// One server that has restarted with its data, and will be quarantined for `ttl`.
 fn restarted(ttl: &str) -> Fleet {
-    let fleet = Fleet::start(1);
-    assert!(run(&fleet, &["run", "--ttl", ttl, "setup", "true"]).status.success());
+    let fleet = used_fleet(1);
+    assert!(run(&fleet, &["run", "--max-ttl", ttl, "setup", "true"]).status.success());
     fleet[0].command(&["SAVE"]);
     fleet[0].kill();
     fleet[0].restart();
@@ -27,7 +27,7 @@ fn run_without_waiting_outlasts_the_quarantine() {
         for mode in MODES {
             scope.spawn(move || {
                 let fleet = restarted("5s");
-                let output = echo(&fleet, &["-n", "--ttl", "5s"], mode).output().unwrap();
+                let output = echo(&fleet, &["-n", "--max-ttl", "5s"], mode).output().unwrap();
                 assert_eq!(text(&output.stdout), "ran\n", "{mode:?}: {output:?}");
             });
         }
@@ -61,7 +61,7 @@ fn signal_interrupts_the_wait_for_a_quarantine() {
 #[test]
 #[ignore = "slow"]
 fn command_survives_a_stall_of_a_third_of_the_ttl() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     let script = "echo $$ >pids; until [ -e done ]; do sleep 0.1; done";
     let mut held = Held::start(&fleet, &[], script, 1);
     let left = || fleet[0].pttl("quorumlock:lock:job");
@@ -78,7 +78,7 @@ fn command_survives_a_stall_of_a_third_of_the_ttl() {
 #[test]
 #[ignore = "slow"]
 fn zero_wait_still_allows_the_handshake_with_a_distant_server() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     assert!(run(&fleet, &["run", "setup", "true"]).status.success());
     let proxy = Proxy::start(fleet[0].port());
     proxy.delay(Duration::from_millis(130));
@@ -89,7 +89,7 @@ fn zero_wait_still_allows_the_handshake_with_a_distant_server() {
 #[test]
 #[ignore = "slow"]
 fn lead_and_wait_outlast_an_outage_but_not_a_wrong_password() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     fleet[0].kill();
     let mut children = [&["lead", "a", "true"][..], &["run", "-w", "60", "b", "true"]]
         .map(|args| quorumlock(&fleet, args).stderr(Stdio::piped()).spawn().unwrap());
@@ -109,7 +109,7 @@ fn lead_and_wait_outlast_an_outage_but_not_a_wrong_password() {
 #[test]
 #[ignore = "slow"]
 fn waiting_run_reports_a_server_that_refuses_writes() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     assert!(run(&fleet, &["run", "setup", "true"]).status.success());
     fleet[0].ok(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
 
@@ -135,7 +135,7 @@ fn waiting_run_reports_a_server_that_refuses_writes() {
 #[test]
 #[ignore = "slow"]
 fn waiting_run_reports_a_denied_key_once_after_a_silent_quarantine() {
-    let fleet = Fleet::start(1);
+    let fleet = used_fleet(1);
     fleet[0].ok(&["ACL", "SETUSER", "default", "resetkeys", "~quorumlock:[^l]*"]);
 
     let folder = tempfile::tempdir().unwrap();
@@ -171,7 +171,11 @@ fn waiting_run_reports_swapped_node_names() {
     let start = |name: &str, servers: [usize; 3]| {
         let [a, b, c] = servers.map(|index| fleet[index].url());
         let config = folder.path().join(format!("{name}.toml"));
-        fs::write(&config, format!("[named_nodes]\na = '{a}'\nb = '{b}'\nc = '{c}'")).unwrap();
+        fs::write(
+            &config,
+            format!("new_fleet = true\n[named_nodes]\na = '{a}'\nb = '{b}'\nc = '{c}'"),
+        )
+        .unwrap();
         let mut command = echo(&fleet, &["-w", "60s"], &[]);
         command.env("QUORUMLOCK_NODES", "").env("QUORUMLOCK_CONFIG", config);
         command.stderr(fs::File::create(folder.path().join(name)).unwrap()).spawn().unwrap()

@@ -8,7 +8,9 @@ use quorumlock::{Locker, LockerBuilder};
 use crate::{
     common::{SHORT_TIMEOUT, form_cluster},
     support::{
-        Server, eventually,
+        Server,
+        client::start_fleet,
+        eventually,
         timing::{LIMIT, SECOND, assert_meets_deadline},
     },
 };
@@ -79,6 +81,7 @@ async fn replicas_are_listed() {
 async fn password_is_missing_or_lacks_its_colon() {
     let server = Server::with_args(&["--requirepass", "secret"]);
     let url = |credentials: &str| format!("redis://{credentials}{}", server.addr());
+    start_fleet(&url(":secret@"));
     assert_advice_works(&[
         (url(""), "SCHEME://:password@host", url(":secret@")),
         (url("secret@"), "SCHEME://:password@host", url(":secret@")),
@@ -93,6 +96,7 @@ async fn sentinel_is_misaddressed() {
         Server::sentinel(&format!("sentinel monitor main 127.0.0.1 {} 1\n", master.port()));
     let url =
         |name: &str| format!("redis-sentinel://{}?sentinelServiceName={name}", sentinel.addr());
+    start_fleet(&url("main"));
     assert_advice_works(&[
         (sentinel.url(), "use rediss-sentinel://host:port?sentinelServiceName=", url("main")),
         (url("mymaster"), "set sentinelServiceName to a name from SENTINEL MASTERS", url("main")),
@@ -118,11 +122,12 @@ async fn cluster_is_misaddressed() {
 async fn options_are_misused() {
     let server = Server::start();
     let url = server.url();
+    start_fleet(&url);
 
     assert_advises(|| settings().nodes([&url]), "LockerBuilder::urls for one server").await;
     assert_eq!(lock(urls(&url)).await, Ok(()));
 
     let with_ttl = |ttl| urls(&url).max_ttl(SECOND * 5).ttl(ttl);
-    assert_advises(|| with_ttl(SECOND * 6), "use a shorter TTL").await;
+    assert_advises(|| with_ttl(SECOND * 6), "locks renew themselves").await;
     assert_eq!(lock(with_ttl(SECOND * 5)).await, Ok(()));
 }

@@ -7,7 +7,9 @@ use tokio::time::{advance, pause, resume, sleep};
 
 use super::{assert_advises, list, lock, master_with_replicas, urls};
 use crate::support::{
-    Server, eventually,
+    Server,
+    client::start_fleet,
+    eventually,
     futures::eventually_async,
     timing::{LIMIT, SECOND, assert_meets_deadline},
 };
@@ -35,13 +37,14 @@ async fn reset(master: &Server, old: &str) -> Result<usize, ResetError> {
 #[tokio::test]
 #[ignore = "slow"]
 async fn reset_recovers_from_a_marker_that_lists_replicas() {
-    let [master, first, second] = &master_with_replicas();
+    let [master, first, second] = &[(); 3].map(|()| Server::start());
     let mistaken = list(&[master, first, second]);
-    // Like every client before 0.1.6, this one marks the master at once.
-    let client = urls(&mistaken).existing_fleet().ttl(SECOND * 2).connect_lazy().unwrap();
-    let is_admitted = || second.get(MARKER).is_some_and(|text| text.contains("state: admitted"));
-    eventually_async("the master's admission", LIMIT, is_admitted).await;
-    client.shutdown().await;
+    // Clients before 0.1.6 wrote such a marker even if the listed nodes were already replicas.
+    start_fleet(&mistaken);
+    for replica in [first, second] {
+        replica.ok(&["REPLICAOF", "127.0.0.1", &master.port().to_string()]);
+        eventually("replication", LIMIT, || replica.get(MARKER) == master.get(MARKER));
+    }
 
     assert_advises(|| urls(&master.url()), "fleet reset --nodes NEW_URLS --from OLD_URLS").await;
     assert_meets_deadline(async || {
@@ -64,7 +67,7 @@ async fn reset_refuses_replicas_that_may_stand_for_the_old_fleet() {
 
     // After a failover, the demoted node's marker and records are on a master that is not listed.
     let old = list(&[master, &other]);
-    assert_eq!(lock(urls(&old)).await, Ok(()));
+    assert_eq!(lock(urls(&old).new_fleet()).await, Ok(()));
     eventually("replication", LIMIT, || first.get(MARKER).is_some());
     first.ok(&["REPLICAOF", "NO", "ONE"]);
     master.ok(&["REPLICAOF", "127.0.0.1", &first.port().to_string()]);
@@ -85,7 +88,7 @@ async fn most_listed_nodes_are_down() {
     let mistaken = list(&[server, first, second]);
 
     // The other servers may have held locks, so the list is stored.
-    let client = urls(&mistaken).ttl(SECOND * 2).connect_lazy().unwrap();
+    let client = urls(&mistaken).max_ttl(SECOND * 2).ttl(SECOND * 2).connect_lazy().unwrap();
     let is_admitted = || server.get(MARKER).is_some_and(|text| text.contains("state: admitted"));
     eventually_async("the server's admission", LIMIT, is_admitted).await;
     client.shutdown().await;

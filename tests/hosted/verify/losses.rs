@@ -16,7 +16,7 @@ fn records(server: &Server) -> BTreeSet<String> {
 fn lost_lock_without_a_fault_is_inconclusive() {
     let server = Server::start();
     // With this TTL, the stalls of a busy machine are too short to explain a loss.
-    let tests = Verify::both_modes(&server.url(), &["--ttl", "24s"]);
+    let tests = Verify::both_modes(&server.url(), &["--ttl", "24s", "--max-ttl", "24s"]);
 
     // Deleting the keys instead would allow a second holder.
     for key in server.keys() {

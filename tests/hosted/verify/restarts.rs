@@ -1,7 +1,11 @@
 //! Redis nodes stop and restart.
 
-use super::{AVAILABLE, FAILED, INCONCLUSIVE, PASSED, Verify};
-use crate::support::{Fleet, Proxy, Server, timing::assert_meets_deadline};
+use super::{AVAILABLE, INCONCLUSIVE, PASSED, Verify};
+use crate::support::{
+    Proxy, Server,
+    client::{start_fleet, used_fleet},
+    timing::assert_meets_deadline,
+};
 
 #[tokio::test]
 #[ignore = "slow"]
@@ -11,7 +15,7 @@ async fn each_change_of_a_node_is_reported_once() {
 
 /// Returns an error if a stall of the machine has made a node unresponsive.
 fn restart_one_node() -> Result<(), String> {
-    let fleet = Fleet::start(3);
+    let fleet = used_fleet(3);
     let mut tests = Verify::both_modes(&fleet.urls().join(","), &["--json"]);
 
     fleet[1].kill();
@@ -43,6 +47,7 @@ fn restart_one_node() -> Result<(), String> {
 #[ignore = "slow"]
 fn outage_at_the_end_names_its_cause() {
     let server = Server::start();
+    start_fleet(&server.url());
     let mut test = Verify::start(&server.url(), &["--json"]);
     test.wait_for(&["testing for"]);
 
@@ -57,6 +62,7 @@ fn outage_at_the_end_names_its_cause() {
 #[ignore = "slow"]
 fn outage_of_new_clients_at_the_end_is_inconclusive() {
     let server = Server::start();
+    start_fleet(&server.url());
     let mut test = Verify::start(&server.url(), &["--json"]);
     test.wait_for(&["testing for"]);
 
@@ -70,16 +76,17 @@ fn outage_of_new_clients_at_the_end_is_inconclusive() {
 
 #[test]
 #[ignore = "slow"]
-fn overlap_on_an_empty_local_server_fails_and_names_the_option() {
+fn empty_replacement_of_a_local_server_causes_an_outage_but_no_overlap() {
     let old = Server::start();
     let empty = Server::start();
     let address = Proxy::start(old.port());
+    start_fleet(&address.url());
     let mut test = Verify::start(&address.url(), &[]);
     test.wait_for(&[AVAILABLE]);
 
-    // After a plain restart, it would be a race whether a new client or the holder connects first.
     address.retarget(empty.port());
-    test.wait_for(&["two clients hold"]);
+    old.kill();
+    test.wait_for(&["quarantined", AVAILABLE]);
 
-    assert!(test.finish(FAILED).contains("existing_fleet"));
+    test.finish(PASSED);
 }

@@ -26,7 +26,8 @@ async fn crash_keeps_leases_and_completions_but_suspends_grants() {
     let error = locker.try_acquire("b").await.unwrap_err();
     assert!(error.is_no_quorum() && error.to_string().contains("quarantined"), "{error}");
     assert!(error.to_string().contains("trust_durability"), "{error}");
-    assert!(is_quarantined(&locker) && is_quarantined(&connect(server.port()).await));
+    let newcomer = connect_despite_quarantine(builder(&server.tcp_url())).await;
+    assert!(is_quarantined(&locker) && is_quarantined(&newcomer));
 
     server.sql("UPDATE quorumlock.settings SET trust_durability = true");
     locker.wait_until_ready().await.unwrap();

@@ -8,6 +8,7 @@ mod struggling;
 mod doctor;
 mod durability;
 mod quarantine;
+mod data_loss;
 mod upgrade;
 mod leases;
 mod own_attempts;
@@ -39,6 +40,7 @@ use tokio::{
 use crate::support::{
     Proxy,
     postgres::{Postgres, url_of},
+    quarantine::connect_despite_quarantine,
     timing::{GENEROUS_TIMEOUT, HOUR, LIMIT, SECOND},
 };
 
@@ -46,7 +48,9 @@ use crate::support::{
 fn builder(url: &str) -> LockerBuilder {
     Locker::builder()
         .urls(url)
+        .new_fleet()
         .ttl(60 * SECOND)
+        .max_ttl(60 * SECOND)
         .wait(LIMIT)
         .connect_timeout(LIMIT)
         .dedicated_thread()

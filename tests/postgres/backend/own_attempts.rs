@@ -20,7 +20,7 @@ const SLOW_GRANT: &str = "
 #[ignore = "slow"]
 async fn try_run_does_not_skip_work_behind_its_own_attempt() {
     let server = Postgres::start();
-    let locker = Locker::open(&server.tcp_url()).await.unwrap();
+    let locker = Locker::builder().urls(&server.tcp_url()).new_fleet().connect().await.unwrap();
     server.sql(SLOW_GRANT);
     assert!(locker.try_acquire("x").await.unwrap_err().is_no_quorum());
     assert_eq!(locker.try_run("x", async |_| Ok::<_, RunError>(())).await, Ok(Some(())));

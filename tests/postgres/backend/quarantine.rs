@@ -13,8 +13,7 @@ fn default(server: &Postgres) -> LockerBuilder {
 
 /// Uses the server once with this TTL, and disconnects.
 async fn use_ttl(server: &Postgres, seconds: u32) {
-    let locker = default(server).max_ttl(10 * SECOND).ttl(SECOND).connect().await.unwrap();
-    locker.shutdown().await;
+    connect_despite_quarantine(default(server).new_fleet()).await.shutdown().await;
     server.sql(&format!(
         "SELECT quorumlock.acquire('used', md5('')::uuid, '', {seconds}000, false, NULL), \
          quorumlock.release('used', md5('')::uuid)"
@@ -55,10 +54,7 @@ async fn length_is_the_longest_ttl_in_use_between_10_s_and_the_limit() {
     use_ttl(&server, 20).await;
     assert_eq!(after_crash(), "crash 20");
 
-    let locker = default(&server).connect().await.unwrap();
-    let mut guard = locker.acquire("b").await.unwrap();
-    guard.extend(30 * SECOND).await.unwrap();
-    locker.shutdown().await;
+    default(&server).max_ttl(30 * SECOND).connect().await.unwrap().shutdown().await;
     assert_eq!(after_crash(), "crash 30");
 
     default(&server).max_ttl(HOUR).connect().await.unwrap().shutdown().await;
@@ -108,28 +104,6 @@ async fn killed_backend_costs_no_quarantine() {
 }
 
 #[tokio::test]
-async fn existing_fleet_distrusts_a_new_schema_however_it_was_installed() {
-    let server = Postgres::start();
-    for is_migrated in [false, true] {
-        for is_existing in [false, true] {
-            server.sql("DROP SCHEMA IF EXISTS quorumlock CASCADE");
-            if is_migrated {
-                server.sql(POSTGRES_SCHEMA);
-            }
-            let builder = default(&server);
-            let builder = if is_existing { builder.existing_fleet() } else { builder };
-            let locker = builder.connect().await.unwrap();
-            let error = locker.try_acquire("a").await.err().map(|error| error.to_string());
-            let is_explained = error.map(|error| error.contains("a new database also waits once"));
-            assert_eq!(is_explained, is_existing.then_some(true));
-            assert_eq!(latest(&server), if is_existing { "restore 60" } else { "install 0" });
-            assert_eq!(server.sql("SELECT quorumlock.length_ms(0)"), "10000", "the next one");
-            locker.shutdown().await;
-        }
-    }
-}
-
-#[tokio::test]
 async fn standby_that_missed_the_first_use_is_quarantined_for_any_ttl() {
     let primary = Postgres::start();
     primary.sql(POSTGRES_SCHEMA);
@@ -139,8 +113,8 @@ async fn standby_that_missed_the_first_use_is_quarantined_for_any_ttl() {
     primary.restart();
     for (server, is_promoted) in [(&primary, false), (&standby, true)] {
         for url in [server.tcp_url(), format!("{}?dbname=copy", server.tcp_url())] {
-            let locker = builder(&url).ttl(SECOND).connect().await.unwrap();
-            assert_eq!(locker.try_acquire("a").await.is_err(), is_promoted, "{url}");
+            let locker = connect_despite_quarantine(builder(&url)).await;
+            assert_eq!(is_quarantined(&locker), is_promoted, "{url}");
         }
     }
     assert_eq!(latest(&standby), "failover 60");
@@ -204,7 +178,7 @@ async fn empty_tables_are_repaired_with_a_quarantine() {
         server.sql(&emptying);
         let observer = builder(&url).inspect_only().connect().await.unwrap();
         assert!(is_quarantined(&observer));
-        let locker = builder(&url).ttl(SECOND).connect().await.unwrap();
+        let locker = builder(&url).ttl(SECOND).max_ttl(SECOND).connect().await.unwrap();
         assert_eq!(latest(&server), "restore 60", "the TTLs in use are unknown");
         let error = locker.try_acquire("a").await.unwrap_err().to_string();
         assert!(error.contains("quarantined") && error.contains("emptied"), "{error}");
@@ -389,7 +363,7 @@ async fn copy_of_the_database_is_quarantined_once_the_original_was_used() {
     for (copy, is_used) in [("unused", false), ("used", true)] {
         server.sql(&format!("CREATE DATABASE {copy} TEMPLATE postgres"));
         let url = format!("{}{copy}", server.tcp_url().trim_end_matches("postgres"));
-        assert_eq!(is_quarantined(&builder(&url).connect().await.unwrap()), is_used);
+        assert_eq!(is_quarantined(&connect_despite_quarantine(builder(&url)).await), is_used);
         use_ttl(&server, 1).await;
     }
 }
@@ -435,13 +409,15 @@ async fn operator_shortens_a_long_quarantine_unless_a_long_lock_is_held() {
 
     let server = Postgres::start();
     assert_eq!(default(&server).prepare_admit().await.unwrap_err(), AdmitError::NoFleet);
-    let locker = default(&server).connect().await.unwrap();
+    let locker = default(&server).new_fleet().max_ttl(60 * SECOND).connect().await.unwrap();
     let guard = locker.acquire_with("long", ttl(60)).await.unwrap();
     server.sql("DELETE FROM quorumlock.marker; SELECT quorumlock.quarantine_ms(true)");
     eventually("a quarantine", || is_quarantined(&locker)).await;
     let held = AdmitError::Held { lock: Some("long".to_owned()), ttl: 60 * SECOND };
     assert_eq!(default(&server).prepare_admit().await.unwrap_err(), held);
     guard.release().await.unwrap();
+    locker.shutdown().await;
+    let locker = default(&server).connect().await.unwrap();
     let refusal = builder(&add_app(&server)).prepare_admit().await.unwrap_err();
     assert!(refusal.to_string().contains("owner"), "{refusal}");
 

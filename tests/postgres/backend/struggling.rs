@@ -206,7 +206,7 @@ async fn long_outage_causes_at_most_three_connections_per_second() {
 async fn calls_that_time_out_in_the_clients_queue_name_the_overload() {
     let server = Postgres::start();
     let proxy = Proxy::start(server.port());
-    let locker = Locker::open(&url_of(proxy.port())).await.unwrap();
+    let locker = Locker::builder().urls(&url_of(proxy.port())).new_fleet().connect().await.unwrap();
     proxy.delay(Duration::from_millis(250));
 
     let results = join_all((0..2_000).map(|_| locker.holder("r"))).await;

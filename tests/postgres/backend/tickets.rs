@@ -11,7 +11,8 @@ async fn detach(locker: &Locker, name: &str) -> Ticket {
 #[tokio::test]
 async fn ticket_ends_with_a_crash_but_not_with_a_restart() {
     let server = Postgres::start();
-    let locker = builder(&url_of(server.port())).ttl(10 * SECOND).connect().await.unwrap();
+    let settings = builder(&url_of(server.port())).ttl(10 * SECOND).max_ttl(10 * SECOND);
+    let locker = settings.connect().await.unwrap();
     let (first, second) = (detach(&locker, "a").await, detach(&locker, "b").await);
     server.restart();
     drop(locker.resume(&first).await.unwrap());

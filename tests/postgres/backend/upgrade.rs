@@ -79,7 +79,7 @@ async fn upgrade_while_another_role_works(revision: &str) {
     let left: u64 =
         server.sql("SET ROLE app; SELECT quorumlock.quarantine_ms(true)").parse().unwrap();
     assert!(left > 50_000, "{left}");
-    assert!(is_quarantined(&builder(&url).connect().await.unwrap()));
+    assert!(is_quarantined(&connect_despite_quarantine(builder(&url)).await));
     Postgres::dump(&url, &[]);
 }
 
@@ -103,11 +103,11 @@ async fn revision_2_is_upgraded_despite_a_publication_and_keeps_its_tickets() {
 }
 
 #[tokio::test]
-async fn unused_revision_2_gets_the_full_quarantine_with_existing_fleet() {
+async fn unused_revision_2_is_quarantined() {
     let server = Postgres::start();
     server.sql(REVISION_2);
-    let locker = builder(&server.tcp_url()).ttl(SECOND).existing_fleet().connect().await.unwrap();
-    assert!(is_quarantined(&locker) && quarantine(&server) > 30);
+    let locker = connect_despite_quarantine(Locker::builder().urls(&server.tcp_url())).await;
+    assert!(is_quarantined(&locker) && quarantine(&server) > 0);
 }
 
 #[tokio::test]
@@ -130,7 +130,7 @@ async fn client_of_revision_1_distrusts_a_schema_that_replaces_it() {
 async fn role_that_cannot_upgrade_gets_the_full_quarantine_which_the_upgrade_keeps() {
     let server = Postgres::start();
     let url = install_revision_1(&server);
-    let connect = async || builder(&url).ttl(SECOND).connect().await.unwrap();
+    let connect = async || builder(&url).ttl(SECOND).max_ttl(SECOND).connect().await.unwrap();
     assert_eq!(run_once(&connect().await).await, Once::Ran(()));
     server.sql("CHECKPOINT");
     server.crash();
@@ -149,7 +149,8 @@ async fn empty_revision_1_is_explained_or_repaired() {
     let url = install_revision_1(&server);
     server.sql("TRUNCATE quorumlock.settings, quorumlock.marker");
     assert_refused(builder(&url), "quorumlock.settings is empty").await;
-    assert!(is_quarantined(&builder(&url_as("owner", &server)).connect().await.unwrap()));
+    let owner = connect_despite_quarantine(builder(&url_as("owner", &server))).await;
+    assert!(is_quarantined(&owner));
 }
 
 #[tokio::test]
@@ -266,7 +267,8 @@ async fn documented_installation_keeps_a_subscriber_replicating() {
     until_rows(&subscriber, 0, "pg_subscription_rel WHERE srsubstate NOT IN ('r', 's')").await;
     let longest_ttl = "SELECT max(ttl_ms) FROM quorumlock.ttls";
     assert_eq!(subscriber.sql(longest_ttl), publisher.sql(longest_ttl));
-    assert!(is_quarantined(&connect(subscriber.port()).await), "a switch to the subscriber");
+    let locker = connect_despite_quarantine(builder(&subscriber.tcp_url())).await;
+    assert!(is_quarantined(&locker), "a switch to the subscriber");
 }
 
 /// Checks the calls that add to the wait queue, and the order of the waiters.

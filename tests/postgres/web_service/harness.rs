@@ -6,7 +6,6 @@ use std::{
     time::Duration,
 };
 
-use quorumlock::Locker;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -17,6 +16,7 @@ use tokio_postgres::Client;
 
 use crate::support::{
     Proxy,
+    client::start_fleet,
     postgres::{Postgres, url_of},
     process::{free_port, mortal_command, server_binary, spawn},
 };
@@ -75,10 +75,9 @@ impl Deployment {
     }
 
     /// Makes later replicas keep their locks in the database instead of Redis.
-    pub(super) async fn lock_in_the_database(&mut self) {
+    pub(super) fn lock_in_the_database(&mut self) {
         self.lock_url = self.postgres.url();
-        // Installs the schema. With `existing_fleet()`, a replica would quarantine it for a minute.
-        Locker::open(&self.lock_url).await.unwrap().shutdown().await;
+        start_fleet(&self.lock_url);
     }
 
     pub(super) fn start_redis(&self) -> Process {
@@ -86,7 +85,9 @@ impl Deployment {
         command
             .args(["--bind", "127.0.0.1", "--save", "", "--port", &self.redis_port.to_string()])
             .stdout(Stdio::null());
-        Process(spawn(command))
+        let redis = Process(spawn(command));
+        start_fleet(&self.lock_url);
+        redis
     }
 
     /// Starts a replica whose PostgreSQL `application_name` is its port.

@@ -65,6 +65,6 @@ async fn every_step_ends_with_locks_on_redis() {
 #[ignore = "slow"]
 async fn every_step_ends_with_locks_on_postgres() {
     let mut deployment = Deployment::new().await;
-    deployment.lock_in_the_database().await;
+    deployment.lock_in_the_database();
     every_step_ends(&deployment).await;
 }

@@ -16,6 +16,7 @@ use crate::{
         checks::key,
         client::{builder, connect_all},
         futures::eventually_async,
+        quarantine::connect_despite_quarantine,
         timing::{HALF_TTL, LIMIT, SECOND},
     },
 };
@@ -30,7 +31,7 @@ fn client_fails_fast_after_runtime_shutdown() {
     let quick = || Locker::builder().new_fleet().single_node(server.url());
     // Cover a voting node and a node that is quarantined when the runtime shuts down.
     for builder in [quick(), quick().key_prefix("new:").existing_fleet()] {
-        let locker = runtime().block_on(builder.connect()).unwrap();
+        let locker = runtime().block_on(connect_despite_quarantine(builder));
         runtime().block_on(async {
             let called = Instant::now();
             let error = locker.acquire("r").await.unwrap_err();

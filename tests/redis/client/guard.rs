@@ -36,7 +36,7 @@ async fn token_is_cancelled_before_the_release_is_sent() {
     let server = Arc::new(Server::start());
     for ending in ["drop", "release", "shutdown"] {
         let builder = Locker::builder().urls(&server.url()).new_fleet().dedicated_thread();
-        let locker = builder.ttl(MINUTE).connect().await.unwrap();
+        let locker = builder.ttl(MINUTE).max_ttl(MINUTE).connect().await.unwrap();
         let guard = locker.acquire("r").await.unwrap();
         let observer =
             Arc::new(Observer { server: Arc::clone(&server), key_exists: OnceLock::new() });

@@ -45,8 +45,8 @@ async fn invalid_names_and_options_send_no_request() {
         ("a", ttl(Duration::ZERO), &["ttl 0ns", "drift"][..]),
         ("a", ttl(Duration::from_micros(400)), &["ttl 0ns", "drift"]),
         ("a", ttl(MS(2)), &["ttl 2ms", "drift"]),
-        ("a", ttl(MS(60_001)), &["ttl", "max_ttl 60s"]),
-        ("a", ttl(Duration::MAX), &["ttl", "max_ttl 60s"]),
+        ("a", ttl(MS(10_001)), &["ttl", "max_ttl 10s"]),
+        ("a", ttl(Duration::MAX), &["ttl", "max_ttl 10s"]),
         ("a", ttl(MS(150)), &["node_timeout 2s", "ttl of 150ms"]),
         ("", LockOptions::new(), &["lock name", "empty"]),
         (&long, LockOptions::new(), &["lock name", "1024"]),
@@ -74,7 +74,7 @@ async fn invalid_builder_options_open_no_connection() {
         (|builder| builder.connect_timeout(Duration::ZERO), &["connect_timeout", "zero"]),
         (|builder| builder.max_in_flight(0), &["max_in_flight", "zero"]),
         (|builder| builder.ttl(Duration::ZERO), &["ttl 0ns", "drift"]),
-        (|builder| builder.ttl(MS(61_000)), &["ttl 61s", "max_ttl 60s"]),
+        (|builder| builder.ttl(MS(61_000)), &["ttl 61s", "max_ttl 10s"]),
         (|builder| builder.node_timeout(MS(10_000)), &["node_timeout 10s", "ttl"]),
     ];
     let server = Server::start();

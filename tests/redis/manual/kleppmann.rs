@@ -25,7 +25,8 @@ const GO: &str = "go";
 
 /// Returns a builder whose timeouts tolerate a loaded machine.
 fn builder() -> LockerBuilder {
-    Locker::builder().new_fleet().ttl(Duration::from_secs(20)).node_timeout(Duration::from_secs(5))
+    let ttl = Duration::from_secs(20);
+    Locker::builder().new_fleet().ttl(ttl).max_ttl(ttl).node_timeout(Duration::from_secs(5))
 }
 
 /// Connects to named nodes and waits until all of them are voting.

@@ -19,7 +19,7 @@ fn runtime() -> Runtime {
 /// Acquires several locks and reports their owner IDs to the parent test.
 fn work(url: &str) {
     runtime().block_on(async {
-        let locker = Locker::open(url).await.unwrap();
+        let locker = Locker::builder().urls(url).new_fleet().connect().await.unwrap();
         for _ in 0..LOCKS {
             let guard = locker.acquire("r").await.unwrap();
             say(&format!("had it as {}", guard.owner_id()));

@@ -75,7 +75,8 @@ fn thread_stops_with_the_runtime_that_connected() {
 #[test]
 fn thread_stops_after_releasing_the_last_guard() {
     let (server, runtime) = (Server::start(), multi_thread(1));
-    let locker = runtime.block_on(builder(&server).ttl(LIMIT * 2).connect()).unwrap();
+    let locker =
+        runtime.block_on(builder(&server).ttl(LIMIT * 2).max_ttl(LIMIT * 2).connect()).unwrap();
     let guard = runtime.block_on(locker.acquire("r")).unwrap();
     drop(locker);
     // The client's only task on this runtime waits for the thread to stop.
@@ -187,7 +188,7 @@ fn election_ends_with_its_runtime() {
 fn revocation_does_not_depend_on_the_runtime_of_an_earlier_one() {
     let server = Server::start();
     let main = multi_thread(1);
-    let locker = main.block_on(builder(&server).ttl(LIMIT).connect()).unwrap();
+    let locker = main.block_on(builder(&server).ttl(LIMIT).max_ttl(LIMIT).connect()).unwrap();
 
     let callers = [current_thread(), current_thread()];
     for (caller, name) in callers.iter().zip(["a", "b"]) {

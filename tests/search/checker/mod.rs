@@ -143,7 +143,7 @@ fn only_a_broken_assumption_during_the_hold_excuses_a_second_holder() {
         overlap.clone().fault((4_000, 4_999), &[0], &[effect]).violates(&[Rule::Exclusion]);
         overlap.clone().fault((7_001, 8_000), &[0], &[effect]).violates(&[Rule::Exclusion]);
     }
-    let ordinary = [Stall, Quarantine, LostLocks, LostRecords, Emptied, Reordering, ClockSetBack];
+    let ordinary = [Stall, Quarantine, LostLocks, LostRecords, Reordering, ClockSetBack];
     overlap.fault((6_000, 6_001), &[0], &ordinary).violates(&[Rule::Exclusion]);
 }
 
@@ -162,7 +162,7 @@ fn readers_and_permits_overlap_only_as_allowed() {
 #[test]
 fn token_must_increase_even_after_a_quarantine() {
     let first = script(1).grant_as(1_000, A, "x", Mode::Exclusive, Some(5));
-    let first = first.fault((12_000, 13_000), &[0], &[Quarantine, LostRecords, Emptied]);
+    let first = first.fault((12_000, 13_000), &[0], &[Quarantine, LostRecords]);
     let next = |token| first.clone().grant_as(30_000, B, "x", Mode::Exclusive, Some(token));
     next(6).violates(&[]);
     next(5).violates(&[Rule::IncreasingTokens]);

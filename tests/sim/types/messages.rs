@@ -10,7 +10,10 @@ use crate::{
         connect, new_cluster, new_fleet, one_client, process_with, report_token, set_round_trip,
         succeed,
     },
-    support::timing::{HOUR, MS, SECOND, SECS},
+    support::{
+        quarantine::connect_despite_quarantine,
+        timing::{HOUR, MS, SECOND, SECS},
+    },
 };
 
 #[tokio::test(start_paused = true)]
@@ -52,8 +55,8 @@ async fn only_a_wait_that_has_timed_out_names_its_option() {
     drop(guards);
 
     let empty = new_cluster(1);
-    let quarantined = Locker::builder().sim(&empty).existing_fleet();
-    let locker = quarantined.wait_timeout(SECOND).connect().await.unwrap();
+    let locker =
+        connect_despite_quarantine(Locker::builder().sim(&empty).wait_timeout(SECOND)).await;
     assert!(names_option(&locker.acquire("a").await.unwrap_err()));
     assert!(names_option(&locker.try_run("a", succeed).await.unwrap_err()));
     assert!(!names_option(&locker.try_acquire("a").await.unwrap_err()));

@@ -20,12 +20,14 @@ async fn admit(server: &MySql) -> Result<(), AdmitError> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_quarantine_ends_once_short_locks_have_expired() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     builder(&server).max_ttl(HOUR).connect().await.unwrap().shutdown().await;
     let holder = builder(&server).without_renewal().connect().await.unwrap();
     let lost = holder.acquire("x").await.unwrap();
     // A failover loses the lock.
     server.sql("UPDATE quorumlock_state SET server = ''; DELETE FROM quorumlock_entries");
+    // A client restores the TTL that it has seen recorded, once per quarantine.
+    eventually_async("the holder's probe", LIMIT, || !holder.is_ready()).await;
 
     admit(&server).await.unwrap();
     assert!(lost.is_lost(), "two holders");
@@ -39,8 +41,14 @@ async fn healthy_server_and_long_lock_are_refused() {
     assert!(matches!(admit(&server).await, Err(AdmitError::Unsupported { .. })));
     assert_eq!(server.sql("SHOW TABLES"), "");
 
-    let locker =
-        builder(&server).key_prefix("other:").max_ttl(HOUR).ttl(HOUR).connect().await.unwrap();
+    let locker = builder(&server)
+        .new_fleet()
+        .key_prefix("other:")
+        .max_ttl(HOUR)
+        .ttl(HOUR)
+        .connect()
+        .await
+        .unwrap();
     let _ticket = locker.acquire("detached").await.unwrap().detach(HOUR).await.unwrap();
     let guard = locker.acquire("x").await.unwrap();
     assert!(matches!(admit(&server).await, Err(AdmitError::Unsupported { .. })));
@@ -83,7 +91,7 @@ fn recorded_ttl(server: &MySql) -> Duration {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn client_with_a_long_ttl_cannot_make_admit_lengthen_the_quarantine() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     let client_reconnects = async || {
         eventually_async("the lower TTL", LIMIT, || recorded_ttl(&server) < HOUR).await;
         probe(&server, HOUR).await
@@ -108,7 +116,7 @@ async fn client_with_a_long_ttl_cannot_make_admit_lengthen_the_quarantine() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn ttl_above_the_recorded_one_does_not_lengthen_the_quarantine() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     start_quarantine(&server, SECS(300)).await;
     let plan = builder(&server).ttl(HOUR).prepare_admit().await.unwrap();
     backdate_quarantine(&server, SECS(295));

@@ -7,7 +7,7 @@ use quorumlock::store::{Entry, MySqlStore, Probe, Result, Store, StoreError};
 use sqlx::{Connection, Executor, MySqlConnection, mysql::MySqlPoolOptions};
 use tokio::time::timeout;
 
-use super::{rows, store};
+use super::{rows, store, used};
 use crate::support::{
     Proxy,
     futures::eventually_async,
@@ -21,7 +21,7 @@ fn lock(holder: &str) -> Entry {
 
 /// Starts a server with the locks `0` to `39`, which `a` holds at version 1.
 async fn start() -> MySql {
-    let server = MySql::start();
+    let server = used(MySql::start());
     store(&server).probe(&Probe::default()).await.unwrap();
     let values: Vec<_> = (0..40).map(|key| format!("('{key}', 'a', 'old', 1, 1, 1)")).collect();
     server.sql(&format!("INSERT INTO quorumlock_entries VALUES {}", values.join(",")));
@@ -304,7 +304,7 @@ async fn stuck_writes_leave_a_connection_for_an_unbatched_renewal() {
     )
     .await;
     let _stuck = park((10..30).map(async |key: u32| store.delete(&key.to_string(), 1).await)).await;
-    guard.extend(SECS(20)).await.unwrap();
+    guard.extend(SECS(10)).await.unwrap();
 }
 
 #[tokio::test]

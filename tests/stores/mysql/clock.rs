@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorumlock::store::{Entry, MySqlStore, Probe, Store, StoreError};
 use sqlx::{MySqlPool, mysql::MySqlPoolOptions};
 
-use super::store;
+use super::{store, used};
 use crate::support::{
     mysql::MySql,
     timing::{HOUR, SECS},
@@ -48,7 +48,7 @@ fn lock(ttl: Duration) -> Entry {
 
 #[tokio::test]
 async fn quarantine_neither_returns_nor_grows_when_the_clock_is_set_back() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     let clocked = Clocked::new(&server).await;
     clocked.quarantine_at(0).await;
     server.sql(FAIL_OVER);
@@ -61,7 +61,7 @@ async fn quarantine_neither_returns_nor_grows_when_the_clock_is_set_back() {
 /// The old primary may have recorded the TTL again, in a write that was lost.
 #[tokio::test]
 async fn expired_record_of_a_long_ttl_does_not_shorten_its_quarantine() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     let clocked = Clocked::new(&server).await;
     clocked.quarantine_at(0).await;
     clocked.store.put("x", None, &lock(HOUR)).await.unwrap().unwrap();
@@ -73,7 +73,7 @@ async fn expired_record_of_a_long_ttl_does_not_shorten_its_quarantine() {
 
 #[tokio::test]
 async fn dead_holder_lasts_one_ttl_after_the_clock_is_set_back() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     let clocked = Clocked::new(&server).await;
     clocked.quarantine_at(0).await;
     let version = clocked.store.put("x", None, &lock(SECS(10))).await.unwrap().unwrap();
@@ -95,7 +95,7 @@ async fn dead_holder_lasts_one_ttl_after_the_clock_is_set_back() {
 
 #[tokio::test]
 async fn corrected_clock_shortens_neither_a_lease_nor_a_quarantine() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     let clocked = Clocked::new(&server).await;
     clocked.quarantine_at(0).await;
     clocked.store.put("x", None, &lock(SECS(10))).await.unwrap().unwrap();
@@ -115,7 +115,7 @@ async fn corrected_clock_shortens_neither_a_lease_nor_a_quarantine() {
 
 #[tokio::test]
 async fn each_version_and_each_quarantine_is_timed_separately() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     let clocked = Clocked::new(&server).await;
     clocked.quarantine_at(0).await;
     let (store, entry) = (&clocked.store, lock(SECS(10)));
@@ -138,7 +138,7 @@ async fn documented_statement_ends_one_quarantine() {
     // Runbooks contain this statement from the manual of 0.1.4.
     let remedy = include_str!("end_quarantine.sql");
     let remedy = format!("SET sql_safe_updates = 1; {remedy}");
-    let (server, mut probe) = (MySql::start(), Probe::default());
+    let (server, mut probe) = (used(MySql::start()), Probe::default());
     probe.longest_ttl = HOUR;
     store(&server).probe(&probe).await.unwrap();
     let generation = || server.sql("SELECT epoch FROM quorumlock_state");

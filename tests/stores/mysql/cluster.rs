@@ -9,8 +9,9 @@ use tokio::{
     time::timeout,
 };
 
-use super::{logging, store};
+use super::{logging, store, used};
 use crate::support::{
+    client::start_fleet,
     eventually,
     mysql::MySql,
     timing::{LIMIT, SECS},
@@ -35,6 +36,7 @@ async fn clients_follow_a_proxy_that_keeps_old_connections() {
     let (first, second) = (logging(1), logging(2));
     first.replicate_from(&second);
     second.replicate_from(&first);
+    start_fleet(&format!("{}?allow-replica=true", first.url()));
     let state = |server: &MySql| server.run("app", "SELECT server, epoch FROM quorumlock_state");
     let replicated = || eventually("replication", LIMIT, || state(&first) == state(&second));
     let (selected, port) = watch::channel(first.port());
@@ -67,7 +69,7 @@ async fn clients_follow_a_proxy_that_keeps_old_connections() {
 
 #[tokio::test]
 async fn client_at_its_connection_limit_adopts_a_new_server() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     server.sql(
         "CREATE USER u@'127.0.0.1' WITH MAX_USER_CONNECTIONS 1; GRANT ALL ON app.* TO u@'127.0.0.1'",
     );
@@ -80,7 +82,7 @@ async fn client_at_its_connection_limit_adopts_a_new_server() {
 
 #[tokio::test]
 async fn client_adopts_a_new_server_behind_a_proxy_that_queues_connections() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     store(&server).probe(&Probe::default()).await.unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("mysql://root@{}/app", listener.local_addr().unwrap());

@@ -8,7 +8,7 @@ use quorumlock::{
 use sqlx::MySqlPool;
 use tokio::time::{sleep, timeout};
 
-use super::store;
+use super::{store, used};
 use crate::support::{
     Proxy,
     mysql::MySql,
@@ -17,7 +17,7 @@ use crate::support::{
 
 #[tokio::test]
 async fn probe_needs_few_round_trips_even_on_a_new_connection() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     store(&server).probe(&Probe::default()).await.unwrap();
     let proxy = Proxy::start(server.port());
     let url = format!("mysql://root@{}/app?ssl-mode=DISABLED", proxy.addr());
@@ -34,7 +34,7 @@ async fn probe_needs_few_round_trips_even_on_a_new_connection() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn client_recovers_although_its_probe_outlasts_the_timeout_of_a_call() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     let proxy = Proxy::start(server.port());
     let url = format!("mysql://root@{}/app?ssl-mode=DISABLED", proxy.addr());
     let store = MySqlStore::from_pool(MySqlPool::connect_lazy(&url).unwrap());
@@ -55,7 +55,7 @@ async fn client_recovers_although_its_probe_outlasts_the_timeout_of_a_call() {
 async fn default_pool_has_room_beside_eighty_locks_at_20_ms() {
     const HELD: usize = 80;
 
-    let server = MySql::start();
+    let server = used(MySql::start());
     let proxy = Proxy::start(server.port());
     let url = format!("mysql://root@{}/app?ssl-mode=DISABLED", proxy.addr());
     let store = MySqlStore::from_pool(MySqlPool::connect_lazy(&url).unwrap());

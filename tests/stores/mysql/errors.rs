@@ -7,7 +7,7 @@ use quorumlock::{
 };
 use sqlx::{Executor, MySqlPool, mysql::MySqlPoolOptions};
 
-use super::store;
+use super::{store, used};
 use crate::support::{mysql::MySql, timing::HOUR};
 
 async fn single_connection(server: &MySql) -> MySqlPool {
@@ -16,7 +16,7 @@ async fn single_connection(server: &MySql) -> MySqlPool {
 
 /// With GTIDs, the default of newer MySQL, a logged statement cannot write to a `MEMORY` table too.
 fn without_binary_log() -> MySql {
-    MySql::with_args(&["--skip-log-bin"])
+    used(MySql::with_args(&["--skip-log-bin"]))
 }
 
 /// Makes the next `times` insertions into a table fail with this code.
@@ -37,7 +37,7 @@ fn fail_statements(server: &MySql, event: &str, code: u16, times: u8) {
 
 #[tokio::test]
 async fn sweeps_work_in_safe_update_mode() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     server.sql("SET GLOBAL sql_safe_updates = ON");
     let pool = single_connection(&server).await;
     for store in [store(&server), MySqlStore::from_pool(pool.clone())] {

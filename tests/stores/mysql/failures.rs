@@ -8,13 +8,16 @@ use quorumlock::{
 use sqlx::{Connection, Executor, MySqlConnection, mysql::MySqlPoolOptions};
 use tokio::time::{Instant, timeout};
 
-use super::{logging, rows, store};
-use crate::sql;
-use crate::support::{
-    Proxy, eventually,
-    futures::eventually_async,
-    mysql::{MySql, is_mariadb},
-    timing::{HOUR, LIMIT, MS, SECS},
+use super::{logging, rows, store, used};
+use crate::{
+    sql,
+    support::{
+        Proxy, eventually,
+        futures::eventually_async,
+        mysql::{MySql, is_mariadb},
+        quarantine::connect_despite_quarantine,
+        timing::{HOUR, LIMIT, MS, SECS},
+    },
 };
 
 /// Counts TCP connections. `MySql::sql` uses the Unix socket.
@@ -33,7 +36,7 @@ fn assert_closed_gracefully(server: &MySql) {
 /// The availability cases rely on this. MySQL serves each connection on a thread of its own.
 #[tokio::test]
 async fn frozen_server_sends_no_reply() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     let mut connection = MySqlConnection::connect(&server.url()).await.unwrap();
     for _ in 0..200 {
         server.freeze();
@@ -48,7 +51,8 @@ async fn frozen_server_sends_no_reply() {
 async fn asynchronous_failover_gives_no_second_holder_and_revives_no_ticket() {
     let (primary, replica) = (logging(1), logging(2));
     replica.replicate_from(&primary);
-    let old = Locker::open(&primary.url()).await.unwrap();
+    let settings = Locker::builder().urls(&primary.url()).new_fleet().max_ttl(SECS(14));
+    let old = settings.connect().await.unwrap();
     let long = old.with_options(LockOptions::new().ttl(SECS(14)));
     long.acquire("released").await.unwrap().release().await.unwrap();
     let ticket = old.acquire("detached").await.unwrap().detach(HOUR).await.unwrap();
@@ -80,7 +84,7 @@ async fn asynchronous_failover_gives_no_second_holder_and_revives_no_ticket() {
 /// Without a probe in between, only the statements themselves can notice the restart.
 #[tokio::test]
 async fn writes_notice_a_crash_by_themselves() {
-    let server = MySql::with_args(&["--innodb-flush-log-at-trx-commit=0"]);
+    let server = used(MySql::with_args(&["--innodb-flush-log-at-trx-commit=0"]));
     let (store, lock) =
         (store(&server), |holder: &str| Entry::new(Some(holder.to_owned()), SECS(60), ""));
     store.probe(&Probe::default()).await.unwrap();
@@ -108,7 +112,7 @@ async fn writes_notice_a_crash_by_themselves() {
 
 #[tokio::test]
 async fn other_users_of_uuid_short_start_no_quarantine() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     let store = store(&server);
     store.probe(&Probe::default()).await.unwrap();
     let generation = server.sql("SELECT epoch FROM quorumlock_state");
@@ -121,7 +125,7 @@ async fn other_users_of_uuid_short_start_no_quarantine() {
 
 #[tokio::test]
 async fn dropped_tables_are_recreated_with_a_quarantine() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     let locker = Locker::open(&server.url()).await.unwrap();
     let _lost = locker.acquire("x").await.unwrap();
     server.sql("DROP TABLE quorumlock_entries, quorumlock_state");
@@ -131,7 +135,7 @@ async fn dropped_tables_are_recreated_with_a_quarantine() {
 
 #[tokio::test]
 async fn probe_that_finds_the_entries_dropped_starts_a_quarantine() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     let store = store(&server);
     store.probe(&Probe::default()).await.unwrap();
 
@@ -142,7 +146,7 @@ async fn probe_that_finds_the_entries_dropped_starts_a_quarantine() {
 
 #[tokio::test]
 async fn full_check_that_finds_the_entries_dropped_starts_a_quarantine() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     let busy = store(&server);
     busy.probe(&Probe::default()).await.unwrap();
     let other = Locker::open(&server.url()).await.unwrap();
@@ -160,7 +164,7 @@ async fn full_check_that_finds_the_entries_dropped_starts_a_quarantine() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn backup_lock_is_explained_and_piles_up_no_connections() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     let locker = Locker::open(&server.url()).await.unwrap();
     let mut backup = MySqlConnection::connect(&server.url()).await.unwrap();
     backup.execute("FLUSH TABLES WITH READ LOCK").await.unwrap();
@@ -181,7 +185,7 @@ async fn backup_lock_is_explained_and_piles_up_no_connections() {
 
 #[tokio::test]
 async fn refusal_closes_idle_connections_without_aborting_them() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     let store = store(&server);
     store.probe(&Probe::default()).await.unwrap();
     // Calls share one connection if each completes in its first poll.
@@ -198,7 +202,7 @@ async fn refusal_closes_idle_connections_without_aborting_them() {
 
 #[tokio::test]
 async fn refused_session_settings_abort_no_connection() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     // The driver's own settings use up the limit.
     server.sql(
         "CREATE USER limited@'127.0.0.1' WITH MAX_QUERIES_PER_HOUR 1; \
@@ -213,7 +217,7 @@ async fn refused_session_settings_abort_no_connection() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn holder_survives_connections_that_stop_answering() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     let proxy = Proxy::start(server.port());
     let locker = Locker::open(&format!("mysql://root@{}/app", proxy.addr())).await.unwrap();
     let guards = locker.acquire_all(["a", "b", "c"]).await.unwrap();
@@ -225,7 +229,7 @@ async fn holder_survives_connections_that_stop_answering() {
 
 #[tokio::test]
 async fn restore_is_left_alone_and_starts_a_quarantine() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     let locker = Locker::open(&server.url()).await.unwrap();
     let ticket = locker.acquire("x").await.unwrap().detach(HOUR).await.unwrap();
     // Creation times have whole seconds.
@@ -242,7 +246,7 @@ async fn restore_is_left_alone_and_starts_a_quarantine() {
     .await;
     server.sql(&MySqlStore::SCHEMA.replace("IF NOT EXISTS", ""));
     server.sql("INSERT INTO quorumlock_entries SELECT * FROM e; INSERT INTO quorumlock_state SELECT * FROM s");
-    let new = Locker::open(&server.url()).await.unwrap();
+    let new = connect_despite_quarantine(Locker::builder().urls(&server.url())).await;
     assert!(new.try_acquire("y").await.unwrap_err().to_string().contains("quarantined"));
     assert_eq!(new.resume(&ticket).await.unwrap_err(), ResumeError::Gone);
     let mut longer = Probe::default();
@@ -256,7 +260,7 @@ async fn restore_is_left_alone_and_starts_a_quarantine() {
 
 #[tokio::test]
 async fn pool_connection_in_an_open_transaction_grants_nothing() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     let pool = MySqlPoolOptions::new().max_connections(1).connect(&server.url()).await.unwrap();
     let locker =
         Locker::builder().store(MySqlStore::from_pool(pool.clone())).connect().await.unwrap();
@@ -268,7 +272,7 @@ async fn pool_connection_in_an_open_transaction_grants_nothing() {
 
 #[tokio::test]
 async fn blocked_writes_end_and_leave_half_of_the_pool_to_the_application() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     let pool = MySqlPoolOptions::new().max_connections(8).connect(&server.url()).await.unwrap();
     let (store, entry) = (MySqlStore::from_pool(pool.clone()), Entry::new(None, HOUR, ""));
     store.probe(&Probe::default()).await.unwrap();
@@ -300,7 +304,7 @@ async fn concurrency_fits_the_size_of_a_shared_pool() {
 
 #[tokio::test]
 async fn application_never_gets_the_settings_of_a_call() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     let pool = MySqlPoolOptions::new().max_connections(1).connect(&server.url()).await.unwrap();
     let store = MySqlStore::from_pool(pool.clone());
     store.probe(&Probe::default()).await.unwrap();
@@ -335,7 +339,7 @@ async fn application_never_gets_the_settings_of_a_call() {
 /// At this isolation level, a plain read would return the floor from before the deletion.
 #[tokio::test]
 async fn insertion_waits_for_a_rising_floor() {
-    let server = MySql::with_args(&["--transaction-isolation=READ-COMMITTED"]);
+    let server = used(MySql::with_args(&["--transaction-isolation=READ-COMMITTED"]));
     let store = store(&server);
     store.probe(&Probe::default()).await.unwrap();
     let mut deleter = MySqlConnection::connect(&server.url()).await.unwrap();
@@ -348,7 +352,7 @@ async fn insertion_waits_for_a_rising_floor() {
 
 #[tokio::test]
 async fn client_at_its_connection_limit_keeps_working() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     server.sql("CREATE USER u@'127.0.0.1' WITH MAX_USER_CONNECTIONS 1; GRANT ALL ON app.* TO u@'127.0.0.1'");
     let locker = Locker::open(&server.url().replace("root", "u")).await.unwrap();
     let names = (0..20).map(|index| index.to_string()).collect::<Vec<_>>();
@@ -358,7 +362,7 @@ async fn client_at_its_connection_limit_keeps_working() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn stalled_commits_are_reported_and_fill_no_connections() {
-    let server = logging(1);
+    let server = used(logging(1));
     let locker = Locker::open(&server.url()).await.unwrap();
     server.sql(if is_mariadb() {
         "SET GLOBAL rpl_semi_sync_master_timeout = 600000, GLOBAL rpl_semi_sync_master_enabled = ON"
@@ -379,7 +383,7 @@ async fn stalled_commits_are_reported_and_fill_no_connections() {
 
 #[tokio::test]
 async fn unused_long_ttl_expires() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     let longest = || server.sql("SELECT longest_ttl_ms FROM quorumlock_state");
     Locker::builder().urls(&server.url()).max_ttl(HOUR).connect().await.unwrap().shutdown().await;
     let locker = Locker::open(&server.url()).await.unwrap();

@@ -2,6 +2,7 @@
 
 mod setup;
 mod failures;
+mod data_loss;
 mod replicas;
 mod cluster;
 mod clock;
@@ -26,10 +27,23 @@ use tokio::{task::spawn_blocking, time::timeout};
 use crate::{
     sql,
     support::{
+        client::start_fleet,
         mysql::{MySql, is_mariadb},
         timing::{HOUR, LIMIT},
     },
 };
+
+/// Prepares the server's tables, so that clients with default settings find no quarantine.
+fn used(server: MySql) -> MySql {
+    start_fleet(&server.url());
+    server.sql("DELETE FROM quorumlock_entries");
+    server
+}
+
+/// Connects without the quarantine of new tables.
+async fn open_new(url: &str) -> Locker {
+    Locker::builder().urls(url).new_fleet().connect().await.unwrap()
+}
 
 fn store(server: &MySql) -> MySqlStore {
     MySqlStore::open(&server.url().parse().unwrap())
@@ -69,7 +83,7 @@ async fn application_pool_keeps_the_contract_at_read_committed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "slow"]
 async fn thousand_locks_survive_a_busy_application() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     let pool = MySqlPoolOptions::new().max_connections(1).connect(&server.url()).await.unwrap();
     let _exhausted = pool.acquire().await.unwrap();
     let locker =
@@ -82,7 +96,7 @@ async fn thousand_locks_survive_a_busy_application() {
 
 #[tokio::test]
 async fn versions_increase_across_deletion_even_if_the_clock_is_behind() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     let (store, entry) = (store(&server), Entry::new(None, HOUR, ""));
     sql::sweep_deletes_only_expired_rows(&store).await;
     store.probe(&Probe::default()).await.unwrap();

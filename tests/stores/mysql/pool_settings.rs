@@ -12,7 +12,7 @@ use crate::support::timing::{LIMIT, MS};
 
 #[tokio::test]
 async fn new_connections_follow_the_password_but_not_a_move() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     server.sql("CREATE USER rotated IDENTIFIED BY 'first'; GRANT ALL ON app.* TO rotated");
     let options = server.url().parse::<MySqlConnectOptions>().unwrap().username("rotated");
     let pool = MySqlPool::connect_lazy_with(options.clone().password("first"));
@@ -43,8 +43,7 @@ async fn new_connections_follow_the_password_but_not_a_move() {
 /// The session of a dropped user keeps its privileges on the database, but loses those on tables.
 #[tokio::test(flavor = "multi_thread")]
 async fn dropped_user_is_replaced_and_keeps_its_locks() {
-    let server = MySql::start();
-    Locker::open(&server.url()).await.unwrap().shutdown().await;
+    let server = used(MySql::start());
     let login = |user: &str| {
         server.sql(&format!(
             "CREATE USER {user} IDENTIFIED BY 'secret';
@@ -63,7 +62,8 @@ async fn dropped_user_is_replaced_and_keeps_its_locks() {
     {
         let pool = hooked.clone().connect_lazy_with(login("first").database(database));
         let settings = Locker::builder().store(store(&pool));
-        let locker = settings.ttl(LIMIT).renew_every(MS(200)).connect().await.unwrap();
+        let locker =
+            settings.ttl(LIMIT).max_ttl(LIMIT).renew_every(MS(200)).connect().await.unwrap();
         let guard = locker.acquire("held").await.unwrap();
         let use_all_connections = async || {
             let names: Vec<_> = (0..8).map(|number| format!("new:{number}")).collect();
@@ -86,8 +86,7 @@ async fn dropped_user_is_replaced_and_keeps_its_locks() {
 /// A session does not see a grant on the database that was made after its login.
 #[tokio::test(flavor = "multi_thread")]
 async fn denied_connection_is_replaced_only_by_one_that_works() {
-    let server = MySql::start();
-    Locker::open(&server.url()).await.unwrap().shutdown().await;
+    let server = used(MySql::start());
     server.sql(
         "CREATE USER first IDENTIFIED BY 'secret';
         GRANT SELECT, INSERT, UPDATE, DELETE ON app.quorumlock_entries TO first;
@@ -97,7 +96,7 @@ async fn denied_connection_is_replaced_only_by_one_that_works() {
         server.url().parse::<MySqlConnectOptions>().unwrap().username("first").password("secret");
     let pool = MySqlPool::connect_lazy_with(login.clone());
     let settings = Locker::builder().store(MySqlStore::with_settings_of(&pool));
-    let locker = settings.ttl(LIMIT).renew_every(MS(200)).connect().await.unwrap();
+    let locker = settings.ttl(LIMIT).max_ttl(LIMIT).renew_every(MS(200)).connect().await.unwrap();
     let guard = locker.acquire("held").await.unwrap();
 
     pool.set_connect_options(login.clone().username("missing"));

@@ -15,8 +15,9 @@ use quorumlock::{
 use sqlx::{MySqlPool, mysql::MySqlPoolOptions};
 use tokio::time::Instant;
 
-use super::{logging, rows, store};
+use super::{logging, rows, store, used};
 use crate::support::{
+    client::start_fleet,
     eventually,
     mysql::{MySql, is_mariadb},
     timing::{HOUR, LIMIT, SECS},
@@ -68,6 +69,7 @@ async fn running_replica_is_refused_unless_allowed() {
     assert_unfit(&replica.url()).await;
     assert_eq!(replica.sql("SHOW TABLES"), "");
 
+    start_fleet(&primary.url());
     let old = store(&primary);
     old.probe(&Probe::default()).await.unwrap();
     let held = old.put("held", None, &lock()).await.unwrap().unwrap();
@@ -113,7 +115,7 @@ async fn running_replica_is_refused_unless_allowed() {
 
 #[tokio::test]
 async fn diagnosis_reports_an_unchecked_role() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     for (url, can_check) in [(server.url(), true), (unprivileged(&server), false)] {
         let warnings = Locker::open(&url).await.unwrap().diagnose().await[0].warnings.concat();
         assert_eq!(warnings.contains("REPLICATION CLIENT"), !can_check, "{warnings}");
@@ -122,7 +124,7 @@ async fn diagnosis_reports_an_unchecked_role() {
 
 #[tokio::test]
 async fn read_only_server_is_neither_read_nor_written() {
-    let mut server = MySql::start();
+    let mut server = used(MySql::start());
     store(&server).probe(&Probe::default()).await.unwrap();
     let held = store(&server).put("held", None, &lock()).await.unwrap().unwrap();
     server.sql("SET GLOBAL read_only = ON");
@@ -137,7 +139,7 @@ async fn read_only_server_is_neither_read_nor_written() {
 
 #[tokio::test]
 async fn pool_discards_its_connections_to_a_demoted_primary() {
-    let (old, new) = (MySql::start(), MySql::start());
+    let (old, new) = (used(MySql::start()), used(MySql::start()));
     let record = Entry::new(None, HOUR, "done");
     for server in [&old, &new] {
         store(server).probe(&Probe::default()).await.unwrap();
@@ -162,7 +164,7 @@ async fn pool_discards_its_connections_to_a_demoted_primary() {
 
 #[tokio::test]
 async fn read_only_server_costs_a_pool_few_connections() {
-    let server = MySql::start();
+    let server = used(MySql::start());
     store(&server).probe(&Probe::default()).await.unwrap();
     server.sql("SET GLOBAL read_only = ON");
     let opened = Arc::new(AtomicU64::new(0));
@@ -185,6 +187,7 @@ async fn select_limit_hides_neither_entries_nor_a_replica() {
     let (primary, replica) = (logging(1), logging(2));
     replica.replicate_from(&primary);
     let url = unprivileged(&replica);
+    start_fleet(&primary.url());
     for server in [&primary, &replica] {
         server.sql("SET GLOBAL sql_select_limit = 1");
     }

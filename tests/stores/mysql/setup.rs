@@ -9,6 +9,7 @@ use quorumlock::{
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use sqlx::{Executor, mysql::MySqlPoolOptions};
 
+use super::open_new;
 use crate::{sql, support::mysql::MySql};
 
 async fn refusal(url: &str) -> String {
@@ -57,7 +58,7 @@ async fn each_missing_privilege_is_named_and_changes_nothing() {
     assert_eq!(server.sql("SHOW TABLES"), "");
 
     server.sql(MySqlStore::SCHEMA);
-    let _guard = Locker::open(&url).await.unwrap().try_acquire("x").await.unwrap();
+    let _guard = open_new(&url).await.try_acquire("x").await.unwrap();
     let reader = Locker::builder().urls(&user(&server, "reader", "SELECT")).inspect_only();
     assert!(reader.connect().await.unwrap().holder("x").await.unwrap().is_some());
 }
@@ -87,7 +88,7 @@ async fn unsafe_settings_are_refused() {
     assert_eq!(server.sql("SHOW TABLES"), "");
 
     server.sql("SET GLOBAL autocommit = 0, GLOBAL innodb_flush_log_at_trx_commit = 2");
-    let locker = Locker::open(&server.url()).await.unwrap();
+    let locker = open_new(&server.url()).await;
     let _guard = locker.acquire("x").await.unwrap();
     assert_eq!(server.sql("SELECT COUNT(holder) FROM quorumlock_entries"), "1");
     assert!(locker.diagnose().await[0].warnings.concat().contains("can lose job records"));
@@ -132,7 +133,7 @@ async fn tls_verifies_the_server() {
 
     let url = format!("{}?ssl-mode=VERIFY_IDENTITY", server.url());
     for url in [format!("{url}&ssl-ca={ca}"), server.url()] {
-        Locker::open(&url).await.unwrap().try_acquire("x").await.unwrap().release().await.unwrap();
+        open_new(&url).await.try_acquire("x").await.unwrap().release().await.unwrap();
     }
     let other = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap().cert.pem();
     for url in [url, format!("{}?ssl-ca={}", server.url(), write("other", other))] {
@@ -145,7 +146,7 @@ async fn tls_verifies_the_server() {
 async fn running_client_recovers_once_it_may_create_the_tables() {
     let server = MySql::start();
     let url = user(&server, "late", "SELECT, INSERT, UPDATE, DELETE");
-    let locker = Locker::builder().urls(&url).connect_lazy().unwrap();
+    let locker = Locker::builder().urls(&url).new_fleet().connect_lazy().unwrap();
     let error = locker.try_acquire("x").await.unwrap_err();
     assert!(error.to_string().contains("CREATE command denied"), "{error}");
 
@@ -156,7 +157,7 @@ async fn running_client_recovers_once_it_may_create_the_tables() {
 #[tokio::test]
 async fn user_that_cannot_see_a_table_starts_no_quarantine() {
     let server = MySql::start();
-    let other = Locker::open(&server.url()).await.unwrap();
+    let other = open_new(&server.url()).await;
     let grants = ["entries", "state"].map(|table| {
         format!("GRANT SELECT, INSERT, UPDATE, DELETE ON quorumlock_{table} TO idle@'127.0.0.1';")
     });

@@ -83,21 +83,6 @@ pub async fn marker_write_is_a_compare_and_swap(world: &impl World) {
     assert_eq!(world.pttl(MARKER), -1, "a marker does not expire");
 }
 
-pub async fn inspection_detects_a_deleted_marker(world: &impl World) {
-    let link = world.node().connect(&[]).await.expect("a connection");
-    let at = FleetKeys::with_prefix(PREFIX);
-    // Neither inspection nor script loading sets `had_marker`.
-    for scope in [SCOPE, InspectionScope { scripts: true, ..SCOPE }, SCOPE] {
-        assert!(!link.look(&at, scope, SOON).await.expect("a reply").had_marker);
-    }
-    let first = marker(&link.id().run_id, MarkState::Waiting);
-    assert_eq!(link.mark(&at, None, first, SOON).await, Ok(true));
-    world.delete(MARKER);
-    assert!(link.look(&at, SCOPE, SOON).await.expect("a reply").had_marker);
-    let other = FleetKeys::with_prefix("other:");
-    assert!(!link.look(&other, SCOPE, SOON).await.expect("a reply").had_marker);
-}
-
 pub async fn quarantine_progress_is_stored_per_marker(world: &impl World) {
     let link = world.node().connect(&[]).await.expect("a connection");
     let at = FleetKeys::with_prefix(PREFIX);

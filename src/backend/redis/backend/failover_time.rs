@@ -48,7 +48,7 @@ pub(super) fn warning(down_after: Duration, ttl: Duration) -> Option<String> {
 pub(super) fn cluster_warning(
     node_timeout: Duration,
     ttl: Duration,
-    max_ttl: Option<Duration>,
+    max_ttl: Duration,
 ) -> Option<String> {
     let needed_ttl = cluster_outage(node_timeout).saturating_mul(LIBRARY_TTL_PER_OUTAGE);
     if ttl >= needed_ttl {
@@ -69,7 +69,7 @@ pub(super) fn cluster_warning(
     } else if ttl < for_commands {
         remedies.push(format!("pass `--ttl {seconds}s` to any commands of the CLI"));
     }
-    if max_ttl.unwrap_or(ttl) < for_commands {
+    if max_ttl < for_commands {
         remedies.push(format!("for that TTL, set max_ttl to {seconds} s in every program"));
     }
 
@@ -98,9 +98,9 @@ mod tests {
         assert_eq!(warning(seconds(1), seconds(10)), None);
         assert_eq!(warning(seconds(5), seconds(21)), None);
 
-        let text = cluster_warning(seconds(15), seconds(10), None).unwrap();
+        let text = cluster_warning(seconds(15), seconds(10), seconds(10)).unwrap();
         assert!(text.contains("timeout 2000`") && text.contains("--ttl 15s"), "{text}");
-        assert_eq!(cluster_warning(seconds(2), seconds(10), None), None);
+        assert_eq!(cluster_warning(seconds(2), seconds(10), seconds(10)), None);
     }
 
     #[test]
@@ -109,12 +109,10 @@ mod tests {
         assert!(!warning(seconds(30), seconds(10)).unwrap().contains("--ttl"));
         assert!(!warning(seconds(1), seconds(3)).unwrap().contains("SENTINEL SET"));
         assert!(
-            !cluster_warning(seconds(15), seconds(10), Some(seconds(15)))
-                .unwrap()
-                .contains("max_ttl")
+            !cluster_warning(seconds(15), seconds(10), seconds(15)).unwrap().contains("max_ttl")
         );
 
-        let text = cluster_warning(seconds(2), seconds(5), None).unwrap();
+        let text = cluster_warning(seconds(2), seconds(5), seconds(10)).unwrap();
         assert!(text.contains("a TTL of 15 s") && !text.contains("CONFIG SET"), "{text}");
     }
 }

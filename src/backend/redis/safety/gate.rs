@@ -193,7 +193,7 @@ impl Gate {
     }
 
     /// Returns the longest TTL in milliseconds that may be requested, or `None` if none may.
-    pub(crate) fn longest_ms(&self) -> Option<u64> {
+    pub(super) fn longest_ms(&self) -> Option<u64> {
         self.permission.as_ref().map(|permission| permission.longest_ms)
     }
 

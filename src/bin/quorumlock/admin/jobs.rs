@@ -222,7 +222,7 @@ async fn control(
     control: Control,
     as_json: bool,
 ) -> Result<End, Failure> {
-    let locker = fleet.connect_with(|builder| fleet.for_admin(builder)).await?;
+    let locker = fleet.connect_for_control().await?;
     let result = control.apply(&locker, name).await;
 
     let shown = printable(name);

@@ -33,7 +33,7 @@ pub(crate) struct Verify {
     /// Number of clients; each makes at most 20 acquisitions per second
     #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u8).range(2..=32), default_value_t = 4)]
     pub(crate) clients: u8,
-    /// Lock TTL; use the same value as your programs, because a longer one lengthens quarantines [default: 10s, or max_ttl if shorter]
+    /// Lock TTL; use the same value as your programs [default: 10s, or max_ttl if shorter]
     #[arg(id = "ttl", long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) requested_ttl: Option<Duration>,
     /// Set once the config file has been read.
@@ -140,7 +140,7 @@ pub(crate) struct Reset {
 ///
 /// On PostgreSQL and MySQL, the command checks the stored locks of all key prefixes, but cannot
 /// detect a lock that the server has lost. It waits only for the rest of the shortened quarantine,
-/// and exits with status 69 if a client with a longer ttl or max_ttl restores that quarantine. On
+/// and exits with status 69 if a client with a longer max_ttl restores that quarantine. On
 /// PostgreSQL, connect as the owner of the schema.
 #[derive(Args, Debug)]
 pub(crate) struct Admit {

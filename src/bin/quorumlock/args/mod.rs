@@ -49,8 +49,8 @@ pub(crate) enum Action {
     ///
     /// Exits with status 69 if too few servers are available to grant locks.
     ///
-    /// A healthy fleet that has never been used is reported as able to lock, unless existing_fleet
-    /// or serverless is set, or its servers have just started.
+    /// A healthy fleet that has never been used is reported as able to lock, although its first
+    /// locking client waits for a quarantine.
     ///
     /// JSON fields, which are also printed during an outage: can_lock, refusal, job_records, and
     /// nodes with node, votes and state.

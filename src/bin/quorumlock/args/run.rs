@@ -28,13 +28,11 @@ use crate::duration;
 pub(crate) struct Run {
     /// Do not wait if another process holds the lock
     ///
-    /// This still waits for a quarantine: with the default TTL, 10 s after a Redis or MySQL restart
-    /// or a PostgreSQL crash. Use -w 0 to fail instead.
+    /// This still waits for a quarantine: by default, 10 s on new servers, and after a Redis or MySQL
+    /// restart or a PostgreSQL crash. Use -w 0 to fail instead.
     ///
     /// On SQLite, a run also waits for up to 30 s while other processes keep committing to the
-    /// file, and as long again to release its lock. The first run on empty Redis servers that have
-    /// just started waits for up to 15 s, or longer if --ttl or max_ttl exceeds 10 s, and
-    /// fails if -w is shorter.
+    /// file, and as long again to release its lock.
     #[arg(short = 'n', long, aliases = ["nb", "nonblock"], conflicts_with = "wait")]
     pub(crate) no_wait: bool,
     /// Maximum time to wait for the lock, such as 30s or 5m [default: no limit]
@@ -42,10 +40,10 @@ pub(crate) struct Run {
     /// Time spent connecting or waiting for a quarantine counts towards this limit. Servers that are
     /// unreachable at startup are retried for TIME, but at least 2 s; without this option, for 5 s.
     ///
-    /// Unlike with flock, -w 0 is not -n: it also fails in the quarantine after a server's restart.
+    /// Unlike with flock, -w 0 is not -n: it also fails in the quarantine of a new or restarted server.
     ///
-    /// A connection attempt always gets 2 s, or connect_timeout if that is shorter. With slow DNS or
-    /// servers that have just started, a limit below 6 s is exceeded by 1 s more. A handshake
+    /// A connection attempt always gets 2 s, or connect_timeout if that is shorter. With slow DNS,
+    /// a limit below 6 s is exceeded by 1 s more. A handshake
     /// or attempt in progress may finish up to a few seconds after the limit.
     #[arg(short = 'w', long, alias = "timeout", value_name = "TIME", value_parser = duration::parse)]
     pub(crate) wait: Option<Duration>,
@@ -234,9 +232,7 @@ impl Cron {
 pub(crate) struct Hold {
     /// Lock TTL: how long the lock stays held if this machine crashes [default: 10s, or max_ttl if shorter]
     ///
-    /// The lock is renewed, so the command can outlast the TTL. The limit is max_ttl from the
-    /// config file, or 1m if that is not set. After a restart, a Redis server grants no locks for
-    /// max_ttl or the longest TTL used so far.
+    /// The lock is renewed, so the command can outlast the TTL. The limit is --max-ttl.
     #[arg(id = "ttl", long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) requested_ttl: Option<Duration>,
     /// Set once the config file has been read.

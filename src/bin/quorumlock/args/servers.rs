@@ -32,8 +32,8 @@ pub(crate) struct Servers {
     ///
     /// The trailing newline of password_file is ignored. A regular file is reread for each new
     /// connection, except on etcd and MySQL, or if any URL has its own password. The boolean
-    /// settings and named_nodes apply only to Redis, except that PostgreSQL supports
-    /// existing_fleet.
+    /// settings and named_nodes apply only to Redis, except for new_fleet and existing_fleet. Set
+    /// new_fleet only in tests: it skips the quarantine of empty servers.
     #[arg(long, value_name = "FILE", global = true, env = "QUORUMLOCK_CONFIG")]
     #[arg(value_hint = clap::ValueHint::FilePath)]
     pub(crate) config: Option<OsString>,
@@ -44,11 +44,14 @@ pub(crate) struct Servers {
     /// prefix would not exclude the others.
     #[arg(long, value_name = "PREFIX", global = true)]
     pub(crate) key_prefix: Option<String>,
-    /// Declare that the servers have been used before, so that empty ones count as restarted
+    /// Longest allowed --ttl, and the length of a quarantine; use the same value in every program [default: 10s]
     ///
-    /// Set this in production, on Redis and PostgreSQL. It equals existing_fleet in the config
-    /// file. Servers that really are new then wait for one quarantine before their first lock. The
-    /// variable is 1 or true, and cannot turn the config file's setting off.
+    /// Redis, PostgreSQL and MySQL grant no locks for this long when they are new, and after a
+    /// possible data loss. On other servers, the default is 1m. This option overrides the variable,
+    /// which overrides max_ttl in the config file. An empty value counts as unset.
+    #[arg(long, value_name = "TIME", global = true, env = "QUORUMLOCK_MAX_TTL")]
+    pub(crate) max_ttl: Option<String>,
+    /// Quarantine empty servers, which is the default, even if the config file sets new_fleet
     #[arg(long, global = true, env = "QUORUMLOCK_EXISTING_FLEET", value_parser = parse_switch)]
     pub(crate) existing_fleet: bool,
     /// Log connections, node states, warnings and --once-per skips to stderr; -vv logs more

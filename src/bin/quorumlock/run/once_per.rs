@@ -9,7 +9,7 @@ use tokio::{
 };
 
 use super::{
-    messages::{announce_wait, report_skip},
+    messages::{announce_wait, report_missing_quorum, report_skip},
     mode::Mode,
     session::Session,
     wait::{Wait, denied, is_denied, no_quorum, node_states, wait_for_late_release},
@@ -134,6 +134,7 @@ impl Session<'_> {
             let mut signals = shared_signals.lock().await;
             tokio::select! {
                 reason = abort_reason(locker, &task.name, wait, &mut signals, command_starts) => reason,
+                never = report_missing_quorum(locker) => never,
                 never = outage.report(locker, &task.name) => never,
             }
         };

@@ -15,16 +15,16 @@ use crate::{
     process::Signals,
     settings::{
         config::{WAIT_ADVICE, explain},
-        servers::Fleet,
+        servers::{DEFAULT_CONNECT_TIMEOUT, Fleet},
     },
 };
 
 /// The cause of a refusal if the etcd user lacks a permission.
 const ETCD_DENIAL: &str = "etcdserver: permission denied";
-/// Covers the one-second bootstrap of servers that were never used.
+/// Covers the second for which an empty node waits for the others.
 const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How far a connection attempt can overrun its timeout, unless it waits for a young server or a slow lookup.
+const MAX_CONNECT_TIMEOUT: Duration = DEFAULT_CONNECT_TIMEOUT;
+/// How far a connection attempt can overrun its timeout, unless it waits for a slow lookup.
 const CONNECT_OVERRUN: Duration = Duration::from_secs(1);
 /// How long a run waits for its turn on an SQLite file that other processes keep writing.
 const MAX_BUSY_WAIT: Duration = Duration::from_secs(30);
@@ -89,7 +89,7 @@ impl Wait {
             .wait_timeout(self.for_lock())
             .connect_timeout(self.for_connect(fleet))
             .connect_lazy()
-            .map_err(|error| Failure::new(End::Usage, &explain(&error)))
+            .map_err(|error| Failure::new(End::Usage, &fleet.explain(&error)))
     }
 
     /// Waits until the client has connected. Retries unreachable servers until the deadline
@@ -97,8 +97,8 @@ impl Wait {
     pub(crate) async fn connected(self, fleet: &Fleet, locker: &Locker) -> Result<(), Failure> {
         let mut is_announced = false;
         loop {
-            // The connect timeout does not limit the wait for a slow DNS lookup or for servers that
-            // have just started. The second branch enforces the user's wait limit, `-w`, even then.
+            // The connect timeout does not limit the wait for a slow DNS lookup. The second
+            // branch enforces the user's wait limit, `-w`, even then.
             let connected = tokio::select! {
                 biased;
                 connected = locker.wait_until_connected(self.for_connect(fleet)) => connected,
@@ -158,8 +158,8 @@ impl Wait {
         finish_releases(locker, self.busy).await
     }
 
-    /// Resolves if the deadline passes while `connect` waits for servers that have just started, or
-    /// for a slow lookup. Its timeout limits neither.
+    /// Resolves if the deadline passes while `connect` waits for a slow lookup, which its timeout does
+    /// not limit.
     async fn expired_while_connecting(self, fleet: &Fleet, locker: &Locker) -> Failure {
         sleep(self.for_connect(fleet).saturating_add(CONNECT_OVERRUN)).await;
         if !self.for_quarantine().is_zero() {
@@ -191,18 +191,11 @@ impl Wait {
 }
 
 fn cause_of_overrun(locker: &Locker) -> String {
-    let nodes = node_states(locker);
-    if is_quarantined(locker) {
-        format!(
-            "a server has just started without data [{nodes}], so unless a TTL or max_ttl exceeds 10 s, the first lock takes up to 15 s"
-        )
-    } else {
-        format!("the client is still connecting [{nodes}]")
-    }
+    format!("the client is still connecting [{}]", node_states(locker))
 }
 
 /// Whether any node is in a quarantine whose end is known.
-pub(super) fn is_quarantined(locker: &Locker) -> bool {
+fn is_quarantined(locker: &Locker) -> bool {
     let mut states = locker.nodes().into_iter().map(|node| node.state);
     states.any(|state| matches!(state, NodeState::Quarantined { until: Some(_), .. }))
 }

@@ -7,10 +7,10 @@ use std::{
     time::Duration,
 };
 
-use quorumlock::{ConnectError, Locker, LockerBuilder};
+use quorumlock::{ConnectError, Locker, LockerBuilder, OptionsError};
 
 use crate::{
-    args,
+    args, duration,
     exit::End,
     output::{
         failure::{Failure, note},
@@ -23,17 +23,14 @@ use crate::{
 };
 
 /// The TTL without --ttl, unless `max_ttl` is shorter.
-pub(crate) const DEFAULT_TTL: Duration = Duration::from_secs(10);
+const DEFAULT_TTL: Duration = Duration::from_secs(10);
+pub(crate) const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The node timeout for administrative commands.
 const ADMIN_NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const NO_NODES: &str = "\
 no servers configured. Set QUORUMLOCK_NODES to a comma-separated list of URLs, \
 or add them to /etc/quorumlock.toml: nodes = [\"redis://127.0.0.1\"]";
-
-const BOTH_FLEETS: &str = "\
---existing-fleet or QUORUMLOCK_EXISTING_FLEET contradicts new_fleet in the config file; \
-remove new_fleet, which is only for tests";
 
 /// The servers and their connection settings.
 #[derive(Clone, Default)]
@@ -65,10 +62,12 @@ impl Fleet {
         let prefix = key_prefix::choose(given.key_prefix, variable, from_file.config.key_prefix);
         from_file.config.key_prefix = prefix.map_err(|why| invalid(&why))?;
 
-        if given.existing_fleet && from_file.config.new_fleet {
-            return Err(invalid(BOTH_FLEETS));
-        }
         from_file.config.existing_fleet |= given.existing_fleet;
+        if let Some(text) = given.max_ttl.filter(|text| !text.trim().is_empty()) {
+            let max_ttl = duration::parse_positive(&text)
+                .map_err(|why| invalid(&format!("--max-ttl or QUORUMLOCK_MAX_TTL: {why}")))?;
+            from_file.max_ttl = Some(max_ttl);
+        }
 
         // `given.nodes` comes from the command line or `QUORUMLOCK_NODES`. If it repeats the file's
         // nodes, the file is used, because `with_nodes` discards the nodes' names.
@@ -217,17 +216,36 @@ impl Fleet {
         options: impl FnOnce(LockerBuilder) -> LockerBuilder,
     ) -> Result<Locker, Failure> {
         let connected = self.with_timeouts(options(self.builder()?)).connect().await;
-        connected.inspect(|locker| self.track(locker)).map_err(|error| {
-            let is_unavailable =
-                matches!(error, ConnectError::NoQuorum { .. } | ConnectError::Unfit { .. });
-            let end = if is_unavailable { End::NoQuorum } else { End::Usage };
-            Failure::new(end, &printable(&self.explain(&error)))
-        })
+        connected.inspect(|locker| self.track(locker)).map_err(|error| self.failure(&error))
+    }
+
+    /// Connects for a command that takes no lock, and so must not wait for a quarantine. A job that is
+    /// paused only afterwards may have started already.
+    pub(crate) async fn connect_for_control(&self) -> Result<Locker, Failure> {
+        let locker = self.for_admin(self.builder()?).connect_lazy();
+        let locker = locker.map_err(|error| self.failure(&error))?;
+        self.track(&locker);
+
+        let limit = self.connect_timeout().unwrap_or(DEFAULT_CONNECT_TIMEOUT);
+        locker.wait_until_connected(limit).await.map_err(|error| self.failure(&error))?;
+        Ok(locker)
+    }
+
+    fn failure(&self, error: &ConnectError) -> Failure {
+        let is_unavailable =
+            matches!(error, ConnectError::NoQuorum { .. } | ConnectError::Unfit { .. });
+        let end = if is_unavailable { End::NoQuorum } else { End::Usage };
+        Failure::new(end, &printable(&self.explain(error)))
     }
 
     /// Describes a connection error. On Redis, the library itself names whitespace in a password.
     pub(crate) fn explain(&self, error: &ConnectError) -> String {
         let message = explain(error);
+        if matches!(error, ConnectError::Options(OptionsError::TtlTooLong { .. })) {
+            return format!(
+                "{message}. For this command, use --max-ttl, QUORUMLOCK_MAX_TTL or the config file"
+            );
+        }
         let is_rejected =
             matches!(error, ConnectError::Unfit { .. }) && !message.contains("certificate");
         if is_rejected && !self.is_redis() && self.password.trim() != self.password {
@@ -274,7 +292,7 @@ fn enable(
     if is_set { option(builder) } else { builder }
 }
 
-/// Whether the URLs select Redis, whose quarantine depends on the TTLs that clients use.
+/// Whether the URLs select Redis.
 fn is_redis(urls: &str) -> bool {
     let urls = urls.to_ascii_lowercase();
     if node_list::is_keyword_string(&urls) || urls.starts_with("sqlite:") {
@@ -291,7 +309,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_ttl_warning_applies_only_to_redis() {
+    fn redis_is_recognized_by_its_scheme() {
         assert!(["REDIS://a", "valkeys://a", "unix:///a", "a:6379"].into_iter().all(is_redis));
         assert!(!["etcd://redis", " postgres://a", "host=a"].into_iter().any(is_redis));
     }

@@ -1,7 +1,7 @@
 //! Finds the faults that break an assumption of mutual exclusion.
 
 use super::{
-    super::{fault::Effect, history::Micros, plan::Setting},
+    super::{fault::Effect, history::Micros},
     Excuse, Facts, Hold,
     faults::{Period, Span},
 };
@@ -33,8 +33,8 @@ fn find(facts: &Facts<'_>, lock: &str, since: Micros, recent: Period) -> Option<
         Some(Excuse::PausedLeader)
     } else if faults.any(Effect::UndetectedLoss, recent) {
         Some(Excuse::UndetectedLoss)
-    } else if faults.any(Effect::Emptied, recent) && is_total_loss(facts, since_request) {
-        Some(Excuse::TotalLoss)
+    } else if faults.any(Effect::DeletedFile, recent) && has_new_client(facts, since_request) {
+        Some(Excuse::DeletedFile)
     } else {
         None
     }
@@ -67,17 +67,9 @@ fn latest_execution(facts: &Facts<'_>, command: &Span) -> Micros {
     latest
 }
 
-/// Whether every node was emptied, and a client that had seen none of them before connected.
-fn is_total_loss(facts: &Facts<'_>, period: Period) -> bool {
-    if facts.history.plan.setting == Setting::ExistingFleet {
-        return false;
-    }
-
-    let faults = &facts.faults;
-    let losses: Vec<_> = faults.during(Effect::Emptied, period).collect();
-    let first_loss_at = losses.iter().map(|loss| loss.from).min().unwrap_or_default();
-    let has_new_client =
-        faults.lives.values().any(|life| life.ready >= first_loss_at && life.from <= period.to);
-
-    has_new_client && faults.cover_all_nodes(losses.into_iter())
+/// Whether a client connected that had not used the file before its first deletion in the period.
+fn has_new_client(facts: &Facts<'_>, period: Period) -> bool {
+    let deletions = facts.faults.during(Effect::DeletedFile, period);
+    let deleted_at = deletions.map(|deletion| deletion.from).min().unwrap_or_default();
+    facts.faults.lives.values().any(|life| life.ready >= deleted_at && life.from <= period.to)
 }

@@ -133,17 +133,14 @@ fn excuse_overlap(
     hold: &Hold<'_>,
     period: Period,
 ) -> Option<Excuse> {
-    // A total data loss is normally an excuse, because a new client mistakes empty servers for a
-    // new deployment. It is none if this client had acquired a lock before the loss, on a backend
-    // where each client detects a loss and waits out the quarantine by itself.
-    let had_to_detect_loss = facts.history.profile.has_local_quarantine
-        && facts.faults.witnessed_losses(hold.client(), period);
+    // A client that had acquired a lock before the file was deleted must detect that by itself.
+    let had_to_detect_loss = facts.faults.witnessed_losses(hold.client(), period);
 
     // Look for a fault that may have taken the lock from one of the holders. That includes the new
     // holder, whose first votes a fault can expire before its grant.
     for holder in others.iter().copied().chain([hold]) {
         match taken_from(facts, holder, hold.granted_at) {
-            Some(Excuse::TotalLoss) if had_to_detect_loss => {}
+            Some(Excuse::DeletedFile) if had_to_detect_loss => {}
             Some(excuse) => return Some(excuse),
             None => {}
         }

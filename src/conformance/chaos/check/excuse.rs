@@ -8,7 +8,7 @@ pub enum Excuse {
     ClockBehind,
     RevertedTokens,
     UndetectedLoss,
-    TotalLoss,
+    DeletedFile,
     PausedLeader,
     ForcedRelease,
     LongStall,
@@ -35,7 +35,7 @@ impl Excuse {
         Self::ClockBehind,
         Self::RevertedTokens,
         Self::UndetectedLoss,
-        Self::TotalLoss,
+        Self::DeletedFile,
         Self::PausedLeader,
         Self::ForcedRelease,
         Self::LongStall,
@@ -68,7 +68,9 @@ impl Excuse {
             Self::ClockBehind => guarantees("If the clock is far behind, new tokens can be"),
             Self::RevertedTokens => ("operations.md", "The servers reverted to older data"),
             Self::UndetectedLoss => guarantees("Each of these cases can allow two holders."),
-            Self::TotalLoss => guarantees("A new client mistakes them for a new deployment"),
+            Self::DeletedFile => {
+                ("backends/sqlite.md", "one that does not can acquire a lock that is still held")
+            }
             Self::PausedLeader => {
                 ("backends/etcd.md", "can revoke leases that its successor has renewed")
             }

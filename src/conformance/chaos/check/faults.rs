@@ -266,10 +266,10 @@ impl Faults {
         total
     }
 
-    /// Whether the client had acquired a lock before each loss of all data in the period.
+    /// Whether the client had acquired a lock before each deletion of the file in the period.
     pub(super) fn witnessed_losses(&self, client: ClientId, period: Period) -> bool {
         let ready = self.lives.get(&client).map_or(Micros::MAX, |life| life.ready);
-        self.during(Effect::Emptied, period).all(|span| ready < span.from)
+        self.during(Effect::DeletedFile, period).all(|span| ready < span.from)
     }
 }
 

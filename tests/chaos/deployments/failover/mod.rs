@@ -23,7 +23,7 @@ use crate::support::{
     deployment::{self, Cluster, Sentinels, wait_for},
 };
 
-const SETTINGS: &[Setting] = &[Setting::LongTtl, Setting::WithoutRenewal, Setting::ExistingFleet];
+const SETTINGS: &[Setting] = &[Setting::LongTtl, Setting::WithoutRenewal];
 
 pub(super) const KINDS: &[Kind] = &[
     Kind { name: Sentinels::NAME, settings: SETTINGS, start: Failover::<Sentinels>::start },

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorumlock::conformance::chaos::{
-    Effect::{self, Emptied, LostRecords, Quarantine, Stall},
+    Effect::{self, LostRecords, Quarantine, Stall},
     Stage,
 };
 
@@ -22,7 +22,7 @@ impl Topology for Sentinels {
         "sentinel pause",
         "sentinel replacement",
     ];
-    const DATA_LOSS: &[Effect] = &[Quarantine, LostRecords, Emptied];
+    const DATA_LOSS: &[Effect] = &[Quarantine, LostRecords];
 
     fn launch() -> Self {
         Self::manual()

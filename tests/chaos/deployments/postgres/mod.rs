@@ -21,12 +21,7 @@ use crate::network;
 
 pub(super) const KINDS: &[Kind] = &[Kind {
     name: "postgres",
-    settings: &[
-        Setting::LongTtl,
-        Setting::WithoutRenewal,
-        Setting::TrustDurability,
-        Setting::ExistingFleet,
-    ],
+    settings: &[Setting::LongTtl, Setting::WithoutRenewal, Setting::TrustDurability],
     start: |plan| Box::new(Database::start(plan)),
 }];
 

@@ -1,10 +1,10 @@
 //! The faults that an operator causes on a running primary.
 
-use std::{process::Stdio, time::Duration};
+use std::process::Stdio;
 
 use futures::future::join_all;
 use quorumlock::conformance::chaos::{Effect, Setting, Stage};
-use tokio::{process::Command, time::sleep};
+use tokio::process::Command;
 
 use super::{
     Database, NODE,
@@ -22,13 +22,11 @@ const FILL_DISK: &str = "
     FOR EACH ROW EXECUTE FUNCTION public.fail()";
 
 impl Database {
-    /// Loads an older dump. With `existing_fleet`, it may install an empty schema instead.
+    /// Loads an older dump. It may install an empty schema instead, unless that would reset a setting.
     pub(super) async fn restore(&self, stage: &Stage<'_>) {
-        let mut effects =
-            vec![Effect::Stall, Effect::Quarantine, Effect::LostLocks, Effect::LostRecords];
-        let is_empty = self.plan.setting == Setting::ExistingFleet && stage.dice.chance(60);
+        let effects = [Effect::Stall, Effect::Quarantine, Effect::LostLocks, Effect::LostRecords];
+        let is_empty = self.plan.setting != Setting::TrustDurability && stage.dice.chance(50);
         let script = if is_empty {
-            effects.push(Effect::Emptied);
             migration()
         } else {
             let dump = Postgres::dump(&self.pair.primary().tcp_url(), &["--schema=quorumlock"]);
@@ -38,9 +36,6 @@ impl Database {
         let fault = stage.begin(NODE, &effects);
         self.pair.primary().load(&format!("DROP SCHEMA quorumlock CASCADE; {script}"));
         drop(fault);
-        if is_empty {
-            self.shorten_quarantine(stage).await;
-        }
         self.replicate_change();
     }
 
@@ -103,18 +98,6 @@ impl Database {
         if results.contains(&true) {
             stage.confirm();
         }
-    }
-
-    /// An unused schema has no record of TTLs, so its quarantine is longer than the profile's.
-    pub(super) async fn shorten_quarantine(&self, stage: &Stage<'_>) {
-        if self.plan.setting == Setting::LongTtl {
-            return;
-        }
-        let _fault = stage.begin(NODE, &[Effect::Quarantine]);
-        // The command starts a quarantine itself, which would hide a client's failure to do so.
-        sleep(Duration::from_secs(3)).await;
-        let port = self.pair.primary().port();
-        assert!(self.admit(port).await, "`fleet admit` failed on a healthy server");
     }
 
     async fn admit(&self, port: u16) -> bool {

@@ -60,16 +60,12 @@ impl Database {
                 stage.wait().await;
             }
         }
-        let is_unused = pair.standby().sql("SELECT since IS NULL FROM quorumlock.admission") == "t";
         let fault = stage.begin(NODE, &effects);
         pair.primary().crash();
         sleep(stage.dice.up_to(stage.duration / 2)).await;
         self.promote(stage);
         pair.move_address();
         drop(fault);
-        if is_unused {
-            self.shorten_quarantine(stage).await;
-        }
         pair.add_standby();
         pair.set_synchronous(pair.is_synchronous);
     }

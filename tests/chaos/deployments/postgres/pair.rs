@@ -82,10 +82,6 @@ impl Pair {
         Ref::map(self.hosts.borrow(), |hosts| &hosts[0].server)
     }
 
-    pub(super) fn standby(&self) -> Ref<'_, Postgres> {
-        Ref::map(self.hosts.borrow(), |hosts| &hosts[1].server)
-    }
-
     /// Replaces the standby with a new copy of the primary.
     pub(super) fn add_standby(&self) {
         self.hosts.borrow_mut().truncate(1);

@@ -23,8 +23,6 @@ pub(super) fn migration() -> String {
 pub(super) fn prepare(server: &Postgres, setting: Setting, prefers_migration: bool) -> bool {
     let adjustment = match setting {
         Setting::TrustDurability => "UPDATE quorumlock.settings SET trust_durability = true",
-        // An earlier deployment has used the schema.
-        Setting::ExistingFleet => "SELECT quorumlock.quarantine_ms(true)",
         _ => "",
     };
     let is_migrated = prefers_migration || !adjustment.is_empty();

@@ -3,7 +3,7 @@
 use std::{fs, time::Duration};
 
 use quorumlock::conformance::chaos::{
-    Effect::{self, Emptied, LostLocks, LostRecords, Quarantine, Stall, UndetectedLoss},
+    Effect::{self, LostLocks, LostRecords, Quarantine, Stall, UndetectedLoss},
     Stage,
 };
 use tokio::time::sleep;
@@ -57,7 +57,7 @@ impl Masters {
     }
 
     pub(super) fn flush(&self, stage: &Stage<'_>, nodes: &[usize]) {
-        let _fault = stage.begin(nodes, &[Quarantine, LostRecords, Emptied]);
+        let _fault = stage.begin(nodes, &[Quarantine, LostRecords]);
         self.each(nodes, |node| node.run("FLUSHALL"));
         // The command saves an empty snapshot, which `crash` must not take for one with data.
         self.remove_snapshots(nodes);
@@ -70,7 +70,7 @@ impl Masters {
     /// Returns the effects of a clean restart.
     fn effects_of_restart(&self) -> Vec<Effect> {
         match self.persistence {
-            Persistence::None => vec![Stall, Quarantine, LostRecords, Emptied],
+            Persistence::None => vec![Stall, Quarantine, LostRecords],
             Persistence::Snapshots | Persistence::Log => vec![Stall, Quarantine],
             // The restart resets the count of evictions, and ends the use of the mirror.
             Persistence::SyncedLog if self.has_evicted.get() => {

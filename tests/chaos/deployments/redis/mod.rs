@@ -34,13 +34,8 @@ use crate::{
     },
 };
 
-const SETTINGS: &[Setting] = &[
-    Setting::LongTtl,
-    Setting::WithoutRenewal,
-    Setting::TrustDurability,
-    Setting::ExistingFleet,
-    Setting::OldAcl,
-];
+const SETTINGS: &[Setting] =
+    &[Setting::LongTtl, Setting::WithoutRenewal, Setting::TrustDurability, Setting::OldAcl];
 
 const EVICTING: &str = "redis-evicting";
 const DOCKER: &str = "redis-docker";

@@ -1,57 +1,31 @@
 //! Time to the first lock, including on servers shared with other clients.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
-use quorumlock::{Locker, LockerBuilder, NodeState};
-use tokio::time::{Instant, sleep, timeout};
+use quorumlock::LockerBuilder;
+use tokio::time::{Instant, sleep};
 
 use crate::support::{
     Fleet, Proxy, Reply,
     checks::{all_vote, is_idle, node},
     client::{builder, connect_all},
     futures::eventually_async,
-    timing::{GENEROUS_TIMEOUT, LIMIT},
+    timing::LIMIT,
 };
 
-/// The bootstrap quarantine on empty servers.
-const BOOTSTRAP_WAIT: Duration = Duration::from_secs(1);
 const DEFAULT_TTL: Duration = Duration::from_secs(10);
-/// A TTL so long that a grant within [`LIMIT`] cannot have waited for it.
 const LONG: Duration = Duration::from_secs(60);
-/// Simulates a short-lived program that locks once. Returns the time to acquire.
-async fn program(builder: LockerBuilder) -> Duration {
-    let started = Instant::now();
+
+/// Simulates a short-lived program that locks once.
+async fn program(builder: LockerBuilder) {
     let locker = builder.connect().await.expect("a connection");
     let guard = locker.acquire("orders:42").await.expect("a lock");
-    let took = started.elapsed();
     guard.release().await.expect("released");
     locker.shutdown().await;
-    took
 }
 
 fn ok(reply: &Reply) {
     assert_eq!(*reply, Reply::Text("OK".to_owned()));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn readme_example_works_on_empty_servers() {
-    let fleet = Fleet::start(3);
-    let builder = || Locker::builder().node_timeout(GENEROUS_TIMEOUT).nodes(fleet.urls());
-    let first = program(builder()).await;
-    assert!(first >= BOOTSTRAP_WAIT && first < DEFAULT_TTL, "{first:?}");
-
-    // The first program needed only a quorum, so it may have left one node in its quarantine.
-    let second = builder().connect_lazy().unwrap();
-    let mut events = second.node_events();
-    let mut quarantined = BTreeSet::new();
-    while !second.is_ready() {
-        let status = timeout(LIMIT, events.next()).await.unwrap().unwrap();
-        if matches!(status.state, NodeState::Quarantined { .. }) {
-            quarantined.insert(status.node.to_string());
-        }
-    }
-    assert!(quarantined.len() <= 1, "{quarantined:?}");
-    second.try_acquire("orders:42").await.unwrap().release().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,14 +38,14 @@ async fn new_fleet_skips_quarantine_after_each_flush() {
         fleet.iter().for_each(|server| ok(&server.command(&["FLUSHALL"])));
     }
     locker.acquire("orders:42").await.unwrap().release().await.unwrap();
-    assert!(started.elapsed() < BOOTSTRAP_WAIT * 5, "{:?}", started.elapsed());
+    assert!(started.elapsed() < DEFAULT_TTL, "{:?}", started.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_with_different_max_ttls_share_servers() {
     let fleet = Fleet::start(3);
     for max_ttl in [5, 15, 3_600, 5] {
-        let builder = Locker::builder().ttl(Duration::from_secs(4)).node_timeout(GENEROUS_TIMEOUT);
+        let builder = builder().ttl(Duration::from_secs(4));
         program(builder.nodes(fleet.urls()).max_ttl(Duration::from_secs(max_ttl))).await;
     }
 }
@@ -81,7 +55,7 @@ async fn clients_with_different_max_ttls_share_servers() {
 async fn node_rejecting_writes_leaks_no_scripts_and_recovers() {
     let fleet = Fleet::start(3);
     let ttl = Duration::from_secs(4);
-    let builder = || builder().ttl(ttl).nodes(fleet.urls());
+    let builder = || builder().ttl(ttl).max_ttl(ttl).nodes(fleet.urls());
     let clients = [builder().connect().await.unwrap(), builder().connect().await.unwrap()];
     fleet[1].restart();
     fleet[1].command(&["CONFIG", "SET", "maxmemory", "1"]);
@@ -148,11 +122,11 @@ async fn a_connection_that_was_closed_is_opened_again_within_the_call() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restarted_node_is_inspected_before_a_new_client_can_bootstrap() {
+async fn connected_client_promptly_marks_a_restarted_node_with_its_max_ttl() {
     let fleet = Fleet::start(3);
     let proxy = Proxy::start(fleet[1].port());
     let urls = [fleet[0].url(), proxy.url(), fleet[2].url()];
-    let locker = connect_all(builder().ttl(LONG).nodes(urls)).await;
+    let locker = connect_all(builder().max_ttl(LONG).nodes(urls)).await;
     proxy.cut();
     fleet[1].kill();
     let time_to_next_attempt = async || {

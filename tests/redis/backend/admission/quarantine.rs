@@ -10,10 +10,11 @@ use quorumlock::{
 use tokio::time::{Instant, sleep};
 
 use crate::support::{
-    Fleet, Proxy, Reply, Server,
+    Fleet, Reply, Server,
     checks::{all_vote, indices, key, node},
-    client::connect_with,
+    client::{connect_with, start_fleet},
     eventually,
+    quarantine::connect_despite_quarantine,
     timing::LIMIT,
 };
 
@@ -166,33 +167,14 @@ async fn restarted_node_is_quarantined_unless_durable() {
 #[tokio::test(flavor = "multi_thread")]
 async fn new_client_reports_the_restart_during_quarantine() {
     let server = Server::with_args(&KEEPS_ALL);
-    let connect = || Locker::builder().single_node(server.url()).connect();
-    connect().await.unwrap().acquire("r").await.unwrap().release().await.unwrap();
+    start_fleet(&server.url());
     server.restart();
     // The first client sees the old marker, and the second only the quarantine marker.
     for _ in 0..2 {
-        let error = connect().await.unwrap().try_acquire("r").await.unwrap_err().to_string();
-        assert!(error.contains("in a restart") && !error.contains("used for locks yet"), "{error}");
+        let locker = connect_despite_quarantine(Locker::builder().single_node(server.url())).await;
+        let error = locker.try_acquire("r").await.unwrap_err().to_string();
+        assert!(error.contains("in a restart") && !error.contains("new_fleet"), "{error}");
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn flush_is_detected_after_the_marker_script_was_evicted() {
-    let server = Server::start();
-    let first = Locker::builder().single_node(server.url()).connect().await.unwrap();
-    works(&first).await;
-    first.shutdown().await;
-    // Servers since Redis 7.4 keep the 500 scripts that `EVAL` used last.
-    for number in 0..600 {
-        server.command(&["EVAL", &format!("return {number}"), "0"]);
-    }
-    // Older servers need a proxy that hides the script.
-    let proxy = Proxy::start(server.port());
-    proxy.rewrite_once("158b22afe3ae53b39a1a431a66f848db1e8a5749", &"0".repeat(40));
-    server.ok(&["FLUSHALL"]);
-    let second = Locker::builder().single_node(proxy.url()).connect().await.unwrap();
-    let error = second.try_acquire("r").await.unwrap_err().to_string();
-    assert!(error.contains("flush"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -18,7 +18,7 @@ use crate::support::{
 
 /// The TTL exceeds [`LIMIT`], so that expiry cannot hide a missing release.
 fn builder() -> LockerBuilder {
-    Locker::builder().new_fleet().ttl(MINUTE).node_timeout(SECOND)
+    Locker::builder().new_fleet().ttl(MINUTE).max_ttl(MINUTE).node_timeout(SECOND)
 }
 
 fn through(proxies: &[Proxy]) -> LockerBuilder {

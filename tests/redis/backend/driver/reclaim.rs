@@ -8,6 +8,7 @@ use quorumlock::{Locker, LockerBuilder};
 use crate::support::{
     Server,
     checks::{all_vote, key},
+    client::start_fleet,
     futures::eventually_async,
     timing::LIMIT,
 };
@@ -24,6 +25,7 @@ fn builder(server: &Server) -> LockerBuilder {
 #[ignore = "slow"]
 async fn holders_keep_their_locks_through_restarts_and_flushes() {
     let server = Server::start();
+    start_fleet(&server.url());
     let (locker, other) =
         (builder(&server).connect().await.unwrap(), builder(&server).connect().await.unwrap());
     let names: Vec<String> = (0..50).map(|n| format!("lock{n}")).collect();

@@ -4,7 +4,7 @@ use std::{fs, path::Path, time::Duration};
 
 use quorumlock::{Locker, LockerBuilder, NodeState};
 
-use crate::support::{Proxy, Server, eventually, timing::LIMIT};
+use crate::support::{Proxy, Server, client::start_fleet, eventually, timing::LIMIT};
 
 const TTL: Duration = Duration::from_secs(30);
 
@@ -39,7 +39,7 @@ fn fail_snapshot(server: &Server) {
 }
 
 fn builder(url: String) -> LockerBuilder {
-    Locker::builder().new_fleet().ttl(TTL).single_node(url)
+    Locker::builder().new_fleet().ttl(TTL).max_ttl(TTL * 2).single_node(url)
 }
 
 fn is_unwritable(locker: &Locker, cause: &str) -> bool {
@@ -158,8 +158,9 @@ async fn server_that_can_evict_or_ignores_a_failed_snapshot_is_writable() {
 #[ignore = "slow"]
 async fn reclaimed_lock_and_elapsed_quarantine_outlast_full_memory() {
     let (server, ttl) = (Server::start(), Duration::from_secs(4));
-    let builder = Locker::builder().ttl(ttl).node_timeout(ttl / 4).single_node(server.url());
-    let locker = builder.connect().await.unwrap();
+    let builder = Locker::builder().ttl(ttl).max_ttl(ttl).node_timeout(ttl / 4);
+    start_fleet(&server.url());
+    let locker = builder.single_node(server.url()).connect().await.unwrap();
     let guard = locker.acquire("r").await.unwrap();
     set_refusal(&server, "OOM", true);
     locker.try_acquire("other").await.unwrap_err();
@@ -237,7 +238,6 @@ async fn longer_extension_succeeds_or_names_the_cause() {
         let locker = builder(server.url()).connect().await.unwrap();
         let mut guard = locker.acquire("r").await.unwrap();
         set_refusal(&server, cause, true);
-        // The marker must record a longer TTL first, and only a full server accepts that write.
         match guard.extend(TTL * 2).await {
             Ok(()) => assert_eq!(*cause, "OOM"),
             Err(error) => assert!(error.to_string().contains(cause), "{error}"),

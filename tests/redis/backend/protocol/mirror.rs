@@ -9,6 +9,7 @@ use crate::support::{
     acl::user_url,
     checks::key,
     futures::eventually_async,
+    quarantine::connect_despite_quarantine,
     timing::{HOUR, LIMIT},
 };
 
@@ -24,7 +25,7 @@ fn cache(megabytes: u64) -> Server {
 }
 
 fn builder(url: String) -> LockerBuilder {
-    Locker::builder().single_node(url).node_timeout(Duration::from_secs(2))
+    Locker::builder().new_fleet().single_node(url).node_timeout(Duration::from_secs(2))
 }
 
 /// Evicts every key with a TTL, and leaves the server out of memory.
@@ -39,7 +40,7 @@ async fn locks_and_records_survive_a_full_server() {
     let server = cache(100);
     let connect = async || {
         let url = user_url(&server, "locks", &MIRROR_PERMISSIONS);
-        builder(url).without_renewal().ttl(2 * LIMIT).connect().await.unwrap()
+        builder(url).without_renewal().ttl(2 * LIMIT).max_ttl(2 * LIMIT).connect().await.unwrap()
     };
     let (locker, rival) = (connect().await, connect().await);
     let run = async || locker.once("job", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
@@ -142,7 +143,7 @@ async fn inspector_without_hash_permissions_reports_the_true_state_and_frees_not
     let inspector = builder(user_url(&server, "old", &[])).inspect_only().connect().await.unwrap();
     assert_eq!(inspector.nodes()[0].state, NodeState::Voting);
     let holder = inspector.holder("x").await.unwrap().unwrap();
-    let locking = builder(user_url(&server, "old", &[])).connect().await.unwrap();
+    let locking = connect_despite_quarantine(builder(user_url(&server, "old", &[]))).await;
     for client in [inspector, locking] {
         let error = client.force_release("x", &holder).await.unwrap_err().to_string();
         assert!(error.contains("+hmget") && server.exists(&key("x")), "{error}");

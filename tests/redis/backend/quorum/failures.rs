@@ -37,7 +37,7 @@ async fn nodes_that_are_down_do_not_lower_the_quorum() {
 
     fleet[2].kill();
     let before = guard.remaining();
-    let error = guard.extend(Duration::from_secs(30)).await.unwrap_err();
+    let error = guard.extend(Duration::from_secs(10)).await.unwrap_err();
     let ExtendError::Inconclusive { remaining, nodes } = error else {
         panic!("two of five decided: {error}");
     };

@@ -82,7 +82,7 @@ async fn guard_reports_granting_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_node_locks_by_the_same_rules() {
     let server = Server::start();
-    let locker = builder().single_node(server.url()).connect().await.unwrap();
+    let locker = builder().max_ttl(TTL * 2).single_node(server.url()).connect().await.unwrap();
     let mut guard = locker.acquire("a").await.unwrap();
     assert!(locker.try_acquire("a").await.unwrap_err().is_contended());
     guard.extend(TTL * 2).await.unwrap();

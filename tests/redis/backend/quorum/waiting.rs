@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use quorumlock::{LockGuard, LockOptions, Locker};
+use quorumlock::{LockGuard, LockOptions, Locker, LockerBuilder};
 use tokio::{
     task::JoinHandle,
     time::{Instant, sleep, timeout},
@@ -22,7 +22,7 @@ use crate::{
         Fleet, Server,
         acl::user_url,
         checks::{all_vote, is_idle, key, no_keys, wait_until_clean},
-        client::{builder, connect, connect_all},
+        client::{self, connect_all},
         futures::eventually_async,
         timing::HALF_TTL,
     },
@@ -34,6 +34,14 @@ const CAP: Duration = Duration::from_secs(3);
 const PROMPTLY: Duration = Duration::from_millis(1_500);
 /// A TTL long enough that no renewal occurs during a test.
 const LONG: Duration = Duration::from_secs(60);
+
+fn builder() -> LockerBuilder {
+    client::builder().max_ttl(LONG)
+}
+
+async fn connect(fleet: &Fleet) -> Locker {
+    connect_all(builder().nodes(fleet.urls())).await
+}
 
 async fn hold(locker: &Locker) -> LockGuard {
     locker.with_options(LockOptions::new().ttl(LONG)).acquire("r").await.unwrap()

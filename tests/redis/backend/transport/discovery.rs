@@ -9,7 +9,8 @@ use tokio::{
 };
 
 use crate::support::{
-    Server, futures::eventually_async, mock_sentinel::MockSentinels, timing::assert_meets_deadline,
+    Server, client::start_fleet, futures::eventually_async, mock_sentinel::MockSentinels,
+    timing::assert_meets_deadline,
 };
 
 const TTL: Duration = Duration::from_secs(2);
@@ -21,7 +22,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 const AFTER_FAILOVER: Duration = Duration::from_secs(8);
 
 fn builder(ttl: Duration) -> LockerBuilder {
-    Locker::builder().ttl(ttl).node_timeout(ttl / 2)
+    Locker::builder().ttl(ttl).max_ttl(ttl).node_timeout(ttl / 2)
 }
 
 async fn connect(url: &str, ttl: Duration) -> Locker {
@@ -32,6 +33,7 @@ async fn connect(url: &str, ttl: Duration) -> Locker {
 async fn master_and_next(builder: LockerBuilder) -> (Server, Server, MockSentinels, Locker) {
     let [master, next] = [Server::start(), Server::start()];
     let sentinels = MockSentinels::start(master.port());
+    start_fleet(&sentinels.url());
     let locker = builder.single_node(sentinels.url()).connect().await.unwrap();
     // An unconfirmed release completes in the background.
     locker.acquire("r").await.unwrap().release().await.ok();
@@ -90,7 +92,8 @@ async fn slow_sentinel_replaces_an_unresponsive_one() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn unanswered_discovery_requests_leak_no_connection() {
-    let (master, _next, sentinels, locker) = master_and_next(Locker::builder().ttl(TTL)).await;
+    let (master, _next, sentinels, locker) =
+        master_and_next(Locker::builder().ttl(TTL).max_ttl(TTL)).await;
     (0..3).for_each(|index| sentinels.silence(index));
     for _ in 0..20 {
         locker.try_acquire("r").await.unwrap_err();
@@ -146,7 +149,8 @@ const DELAY: Duration = Duration::from_millis(200);
 async fn vote_is_confirmed_by_the_first_master_query_sent_after_it() {
     let [master, next] = [Server::start(), Server::start()];
     let sentinels = MockSentinels::start(master.port());
-    let builder = Locker::builder().single_node(sentinels.url()).ttl(10 * TTL);
+    let builder =
+        Locker::builder().single_node(sentinels.url()).new_fleet().ttl(10 * TTL).max_ttl(10 * TTL);
     let locker = builder.node_timeout(TTL).connect().await.unwrap();
     locker.acquire("r").await.unwrap().release().await.unwrap();
     sentinels.delay(DELAY);

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use crate::{
     fixture::{connect_with, new_cluster},
-    support::timing::SECS,
+    support::{quarantine::connect_despite_quarantine, timing::SECS},
 };
 
 const MARKER: &str = "quorumlock:marker";
@@ -35,8 +35,9 @@ async fn eviction_around_a_policy_change_starts_a_quarantine() {
         [("volatile-lru", "it evicted keys"), ("noeviction", "count has changed")]
     {
         let cluster = new_cluster(1);
-        let connect =
-            async || Locker::builder().sim(&cluster).ttl(SECS(60)).connect().await.unwrap();
+        let connect = async || {
+            Locker::builder().sim(&cluster).ttl(SECS(60)).max_ttl(SECS(60)).connect().await.unwrap()
+        };
         let (holder, rival) = (connect().await, connect().await);
         let guard = holder.acquire_fenced("x").await.unwrap();
         evict(&cluster, true, policy);
@@ -62,7 +63,7 @@ async fn marker_without_a_count_is_adopted_only_if_no_lock_can_have_been_evicted
             evict(&cluster, false, policy);
         }
         cluster.set_eviction_policy(0, policy);
-        let locker = connect_with(&cluster, Locker::builder()).await;
+        let locker = connect_despite_quarantine(Locker::builder().sim(&cluster)).await;
         assert_eq!(locker.is_ready(), is_adopted, "{has_evicted} {policy}");
         assert!(cluster.keys(0)[MARKER].contains("\nevicted_keys: "));
         sleep(SECS(16)).await;
@@ -110,8 +111,14 @@ async fn trusted_restart_skips_the_quarantine_unless_a_lock_may_have_been_evicte
 async fn trusted_restart_that_reverts_the_policy_starts_a_quarantine() {
     let cluster = new_cluster(1);
     cluster.set_persistence(0, Persistence::Always);
-    let locker =
-        Locker::builder().sim(&cluster).ttl(SECS(60)).trust_durability().connect().await.unwrap();
+    let locker = Locker::builder()
+        .sim(&cluster)
+        .ttl(SECS(60))
+        .max_ttl(SECS(60))
+        .trust_durability()
+        .connect()
+        .await
+        .unwrap();
     let _guard = locker.acquire("x").await.unwrap();
     cluster.set_eviction_policy(0, "volatile-lru");
     sleep(SECS(6)).await;

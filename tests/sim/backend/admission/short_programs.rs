@@ -4,21 +4,21 @@ use quorumlock::{
     Locker, NodeState,
     sim::{LinkFaults, Persistence, SimCluster},
 };
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::{
-    fixture::new_cluster,
+    fixture::{connect, new_cluster},
     support::timing::{HOUR, MS, SECS},
 };
 
-/// Returns whether a program gets the lock. It exits without a shutdown.
+/// Returns whether a program gets the lock before its own timeout. It exits without a shutdown.
 async fn run_program(cluster: &SimCluster) -> bool {
     let process = cluster.client();
-    let locker = Locker::builder().sim_client(&process).connect().await.unwrap();
-    let is_locked = match locker.try_acquire("r").await {
-        Ok(guard) => guard.release().await.is_ok(),
-        Err(_) => false,
+    let program = async {
+        let locker = Locker::builder().sim_client(&process).connect().await.unwrap();
+        locker.try_acquire("r").await.unwrap().release().await.unwrap();
     };
+    let is_locked = timeout(SECS(2), program).await.is_ok();
     process.kill();
     is_locked
 }
@@ -37,7 +37,7 @@ fn restart(cluster: &SimCluster, node: usize) {
 async fn restarted(nodes: usize) -> SimCluster {
     let cluster = new_cluster(nodes);
     (0..nodes).for_each(|node| cluster.set_persistence(node, Persistence::Always));
-    assert!(run_program(&cluster).await);
+    connect(&cluster).await.shutdown().await;
     (0..nodes).for_each(|node| restart(&cluster, node));
     cluster
 }
@@ -49,7 +49,7 @@ async fn short_program_fails_only_once_after_a_restart() {
         sleep(pause).await;
         assert!(status(&cluster, 0).await.to_string().contains("after a locking client connects"));
         assert!(!run_program(&cluster).await, "the time before the marker does not count");
-        assert!(status(&cluster, 0).await.to_string().contains("ends in about 10 s"));
+        assert!(status(&cluster, 0).await.to_string().contains("ends in about 9 s"));
 
         sleep(pause).await;
         assert_eq!(status(&cluster, 0).await, NodeState::Voting);
@@ -58,9 +58,9 @@ async fn short_program_fails_only_once_after_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn quarantine_is_dated_when_connect_returns() {
+async fn quarantine_that_is_too_long_to_await_is_dated_when_connect_returns() {
     let cluster = restarted(1).await;
-    let _locker = Locker::builder().sim(&cluster).connect().await.unwrap();
+    let _locker = Locker::builder().sim(&cluster).max_ttl(HOUR).connect().await.unwrap();
     assert!(cluster.keys(0)["quorumlock:marker"].contains("since_ms"));
 }
 
@@ -77,9 +77,8 @@ async fn short_program_ends_a_quarantine_beside_a_silent_node() {
 async fn short_programs_survive_a_rolling_restart() {
     for persistence in [Persistence::None, Persistence::Always] {
         let cluster = new_cluster(3);
-        cluster.set_remote();
         (0..3).for_each(|node| cluster.set_persistence(node, persistence));
-        assert!(run_program(&cluster).await);
+        connect(&cluster).await.shutdown().await;
         for node in [0, 1, 2, 0] {
             restart(&cluster, node);
             assert!(run_program(&cluster).await, "{persistence:?}, node {node}");
@@ -119,7 +118,7 @@ async fn paused_client_does_not_backdate_a_quarantine() {
 async fn connect_awaits_a_slower_node_if_the_quorum_needs_it() {
     let cluster = new_cluster(3);
     cluster.set_persistence(0, Persistence::Always);
-    assert!(run_program(&cluster).await);
+    connect(&cluster).await.shutdown().await;
     restart(&cluster, 0);
 
     cluster.freeze(2);

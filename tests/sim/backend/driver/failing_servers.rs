@@ -20,7 +20,7 @@ const NOPERM: &str = "NOPERM this user has no permissions to run this command";
 const BUSY: &str = "BUSY Redis is busy running a script";
 
 fn with_ttl(ttl: Duration) -> LockerBuilder {
-    new_fleet().ttl(ttl).wait(SECS(600))
+    new_fleet().ttl(ttl).max_ttl(ttl).wait(SECS(600))
 }
 
 fn set_error(cluster: &SimCluster, error: Option<&str>) {

@@ -33,8 +33,8 @@ fn pending(locker: &Locker) -> usize {
 async fn backlog_of_releases_refuses_no_call() {
     for nodes in [1, 3] {
         let cluster = new_cluster(nodes);
-        let locker = connect_with(&cluster, new_fleet().ttl(MINUTE)).await;
-        let other = connect_with(&cluster, new_fleet().ttl(MINUTE)).await;
+        let locker = connect_with(&cluster, new_fleet().ttl(MINUTE).max_ttl(MINUTE)).await;
+        let other = connect_with(&cluster, new_fleet().ttl(MINUTE).max_ttl(MINUTE)).await;
         Box::pin(assert_backlog_refuses_no_call(&locker, &other)).await;
     }
 }

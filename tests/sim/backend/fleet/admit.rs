@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use quorumlock::{
-    AdmitError, LockOptions, Locker, NodeState,
+    AdmitError, LockOptions, Locker, LockerBuilder, NodeState,
     sim::{LinkFaults, Persistence, SimCluster},
 };
 use tokio::time::{Instant, sleep};
 
 use crate::{
     fixture::{connect_with, new_cluster},
-    support::timing::SECS,
+    support::{quarantine::connect_despite_quarantine, timing::SECS},
 };
 
 const LONG: Duration = Duration::from_secs(59);
@@ -21,11 +21,15 @@ fn long() -> LockOptions {
     LockOptions::new().ttl(LONG)
 }
 
-/// Returns a client that has acquired and released a lock with a long TTL.
-async fn former_holder(cluster: &SimCluster) -> Locker {
-    let locker = connect_with(cluster, Locker::builder()).await;
-    locker.with_options(long()).acquire("long").await.unwrap().release().await.unwrap();
-    locker
+/// The settings of a program with long TTLs.
+fn long_program() -> LockerBuilder {
+    Locker::builder().max_ttl(LONG)
+}
+
+/// Returns a default client that has adopted the `max_ttl` of a program that has since stopped.
+async fn client_with_long_record(cluster: &SimCluster) -> Locker {
+    connect_with(cluster, long_program()).await.shutdown().await;
+    connect_with(cluster, Locker::builder()).await
 }
 
 async fn restart(cluster: &SimCluster, nodes: impl IntoIterator<Item = usize>) {
@@ -58,7 +62,7 @@ async fn admit_ends_a_long_quarantine_and_clients_discard_the_ttl() {
     {
         let cluster = new_cluster(nodes);
         (0..nodes).for_each(|node| cluster.set_persistence(node, persistence));
-        let locker = former_holder(&cluster).await;
+        let locker = client_with_long_record(&cluster).await;
         let observer = connect_with(&cluster, Locker::builder()).await;
         if persistence == Persistence::Always {
             cluster.set_key(0, "quorumlock:max", Some(&(1_u64 << 52).to_string()), None);
@@ -86,7 +90,7 @@ async fn admit_ends_a_long_quarantine_and_clients_discard_the_ttl() {
 #[tokio::test(start_paused = true)]
 async fn admit_ends_an_outage_while_a_node_is_down() {
     let cluster = new_cluster(3);
-    let locker = former_holder(&cluster).await;
+    let locker = client_with_long_record(&cluster).await;
     cluster.crash(2);
     restart(&cluster, [0]).await;
     admit(&cluster).await.unwrap();
@@ -101,7 +105,7 @@ async fn admit_ends_an_outage_while_a_node_is_down() {
 #[tokio::test(start_paused = true)]
 async fn admit_ends_the_quarantine_of_a_first_eviction_for_good() {
     let cluster = new_cluster(1);
-    let locker = former_holder(&cluster).await;
+    let locker = client_with_long_record(&cluster).await;
     cluster.set_eviction_policy(0, "volatile-lru");
     sleep(SECS(6)).await;
     cluster.evict(0, |_| false);
@@ -117,7 +121,7 @@ async fn admit_ends_the_quarantine_of_a_first_eviction_for_good() {
 #[tokio::test(start_paused = true)]
 async fn admit_keeps_ordinary_locks() {
     let cluster = new_cluster(3);
-    let locker = former_holder(&cluster).await;
+    let locker = client_with_long_record(&cluster).await;
     let guard = locker.acquire("r").await.unwrap();
     restart(&cluster, [0]).await;
     admit(&cluster).await.unwrap();
@@ -131,7 +135,7 @@ async fn admit_refuses_a_stored_lock_with_a_long_ttl() {
     let cluster = new_cluster(1);
     assert_eq!(admit(&cluster).await, Err(AdmitError::NoFleet));
     let process = cluster.client();
-    let locker = Locker::builder().sim_client(&process).connect().await.unwrap();
+    let locker = long_program().sim_client(&process).connect().await.unwrap();
     let plan = Locker::builder().sim(&cluster).prepare_admit().await.unwrap();
     let _guard = locker.with_options(long()).acquire("long").await.unwrap();
     process.set_link(0, LinkFaults::partitioned());
@@ -148,7 +152,7 @@ async fn admit_refuses_a_stored_lock_with_a_long_ttl() {
 async fn connected_holder_of_a_lost_long_lock_stops_admit() {
     for is_extended in [false, true] {
         let cluster = new_cluster(1);
-        let locker = Locker::builder().sim(&cluster).without_renewal().connect().await.unwrap();
+        let locker = long_program().sim(&cluster).without_renewal().connect().await.unwrap();
         let options = if is_extended { LockOptions::new() } else { long() };
         let mut guard = locker.with_options(options).acquire("long").await.unwrap();
         if is_extended {
@@ -166,7 +170,7 @@ async fn connected_holder_of_a_lost_long_lock_stops_admit() {
 #[tokio::test(start_paused = true)]
 async fn lost_guard_stops_admit_only_until_its_validity_ends() {
     let cluster = new_cluster(1);
-    let locker = connect_with(&cluster, Locker::builder()).await;
+    let locker = connect_with(&cluster, long_program()).await;
     let guard = locker.with_options(long()).acquire("long").await.unwrap();
     let valid_until = Instant::now() + guard.remaining();
     cluster.delete_key(0, "quorumlock:lock:long");
@@ -180,7 +184,7 @@ async fn lost_guard_stops_admit_only_until_its_validity_ends() {
 #[tokio::test(start_paused = true)]
 async fn long_ttl_is_recorded_again_before_it_is_used() {
     let cluster = new_cluster(1);
-    let locker = former_holder(&cluster).await;
+    let locker = connect_with(&cluster, long_program()).await;
     admit(&cluster).await.unwrap();
     let guard = locker.with_options(long()).acquire("long").await.unwrap();
     assert!(marker(&cluster, 0).contains("longest_ttl_ms: 59000\n"));
@@ -194,7 +198,7 @@ async fn long_ttl_is_recorded_again_before_it_is_used() {
 async fn holder_that_missed_admit_writes_its_ttl_back() {
     let cluster = new_cluster(1);
     let process = cluster.client();
-    let locker = Locker::builder().sim_client(&process).without_renewal().connect().await.unwrap();
+    let locker = long_program().sim_client(&process).without_renewal().connect().await.unwrap();
     let _guard = locker.with_options(long()).acquire("long").await.unwrap();
     process.set_link(0, LinkFaults::partitioned());
     cluster.delete_key(0, "quorumlock:lock:long");
@@ -208,7 +212,7 @@ async fn holder_that_missed_admit_writes_its_ttl_back() {
 async fn data_loss_during_the_wait_stops_admit() {
     let cluster = new_cluster(1);
     cluster.set_persistence(0, Persistence::Always);
-    former_holder(&cluster).await.shutdown().await;
+    client_with_long_record(&cluster).await.shutdown().await;
     let lose_data = async {
         sleep(SECS(5)).await;
         restart(&cluster, [0]).await;
@@ -224,13 +228,17 @@ async fn errors_state_the_cost_of_a_long_ttl_and_the_remedy() {
     let cluster = new_cluster(1);
     let error =
         Locker::builder().sim(&cluster).ttl(SECS(840)).connect().await.unwrap_err().to_string();
-    assert!(error.contains("grants no locks for 840s"), "{error}");
-    let locker = Locker::builder().sim(&cluster).max_ttl(SECS(840)).connect().await.unwrap();
+    assert!(
+        error.contains("max_ttl of at least 840s") && error.contains("no locks for that long"),
+        "{error}"
+    );
+    let locker = connect_with(&cluster, Locker::builder().max_ttl(SECS(840))).await;
+    sleep(SECS(850)).await;
     restart(&cluster, [0]).await;
     let error = locker.try_acquire("r").await.unwrap_err().to_string();
     assert!(error.contains("quorumlock fleet admit"), "{error}");
     let warnings = locker.diagnose().await.remove(0).warnings;
-    assert!(warnings[0].starts_with("max_ttl is 840 s"), "{warnings:?}");
+    assert!(warnings.iter().any(|text| text.starts_with("max_ttl is 840 s")), "{warnings:?}");
     admit(&cluster).await.unwrap();
     sleep(SECS(1)).await;
     assert!(locker.is_ready());
@@ -240,7 +248,7 @@ async fn errors_state_the_cost_of_a_long_ttl_and_the_remedy() {
 async fn admit_fails_if_a_second_command_erases_an_objection() {
     let cluster = new_cluster(1);
     let process = cluster.client();
-    let locker = Locker::builder().sim_client(&process).without_renewal().connect().await.unwrap();
+    let locker = long_program().sim_client(&process).without_renewal().connect().await.unwrap();
     let guard = locker.with_options(long()).acquire("long").await.unwrap();
     restart(&cluster, [0]).await;
     let second = async {
@@ -263,9 +271,9 @@ async fn admit_fails_if_a_second_command_erases_an_objection() {
 #[tokio::test(start_paused = true)]
 async fn admit_changes_no_node_if_one_announcement_was_replaced() {
     let cluster = new_cluster(3);
-    former_holder(&cluster).await.shutdown().await;
+    client_with_long_record(&cluster).await.shutdown().await;
     restart(&cluster, 0..3).await;
-    drop(Locker::builder().sim(&cluster).max_ttl(LONG).existing_fleet().connect().await.unwrap());
+    drop(connect_despite_quarantine(long_program().sim(&cluster)).await);
     // The command of version 0.1.3 replaces every line that begins like its number.
     let announce = async {
         sleep(SECS(5)).await;
@@ -284,7 +292,7 @@ async fn ttl_above_the_recorded_one_lengthens_no_quarantine() {
     for (nodes, is_noticed) in [(1, true), (1, false), (3, true), (3, false)] {
         let cluster = new_cluster(nodes);
         (0..nodes).for_each(|node| cluster.set_persistence(node, Persistence::Always));
-        let former = former_holder(&cluster).await;
+        let former = connect_with(&cluster, long_program()).await;
         if !is_noticed {
             former.shutdown().await;
         }

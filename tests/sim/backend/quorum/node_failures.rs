@@ -100,15 +100,14 @@ async fn dead_node_of_two_is_an_outage_after_reconnect_fails() {
 async fn quorum_is_based_on_configured_nodes() {
     let cluster = new_cluster(5);
     let client = cluster.client();
-    let locker = connect_in(&client, impatient()).await;
+    let locker = connect_in(&client, impatient().max_ttl(Duration::from_secs(30))).await;
     client.set_link(0, LinkFaults::partitioned());
     client.set_link(1, LinkFaults::partitioned());
     let (guard, took) = timed(locker.try_acquire("r")).await;
     let mut guard = guard.unwrap();
     assert_eq!(took, ROUND_TRIP);
     let (extended, took) = timed(guard.extend(Duration::from_secs(20))).await;
-    // The longer TTL is first recorded in the markers.
-    assert_eq!((extended, took), (Ok(()), ROUND_TRIP * 2));
+    assert_eq!((extended, took), (Ok(()), ROUND_TRIP));
 
     client.set_link(2, LinkFaults::partitioned());
     let before = guard.remaining();

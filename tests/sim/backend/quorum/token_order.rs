@@ -98,7 +98,7 @@ async fn token_increases_without_the_node_that_issued_the_previous_one() {
 async fn new_names_leave_no_keys_and_consume_one_token_each() {
     for nodes in [1, 3] {
         let cluster = new_cluster(nodes);
-        let locker = connect_in(&cluster.client(), Locker::builder()).await;
+        let locker = connect_in(&cluster.client(), Locker::builder().new_fleet()).await;
         let (before, mut tokens) = (cluster.keys(0).len(), Vec::new());
         for order in 0..200 {
             let body = async |guard: &FencedGuard| {

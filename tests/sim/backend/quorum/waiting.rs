@@ -7,14 +7,17 @@ use std::{
     time::Duration,
 };
 
-use quorumlock::{LockGuard, LockOptions, Locker, sim::LinkFaults};
+use quorumlock::{
+    LockGuard, LockOptions, Locker,
+    sim::{LinkFaults, SimClient, SimCluster},
+};
 use tokio::{
     task::JoinHandle,
     time::{Instant, sleep},
 };
 
 use crate::{
-    fixture::{connect, new_cluster, process, seeded_cluster},
+    fixture::{new_cluster, new_fleet, process_with, seeded_cluster},
     support::timing::MS,
 };
 
@@ -24,6 +27,14 @@ const CAP: Duration = Duration::from_millis(2_010);
 const KEY: &str = "quorumlock:lock:r";
 /// Long enough that no renewal occurs during a test.
 const LONG: Duration = Duration::from_secs(60);
+
+async fn process(cluster: &SimCluster) -> (SimClient, Locker) {
+    process_with(cluster, new_fleet().max_ttl(LONG)).await
+}
+
+async fn connect(cluster: &SimCluster) -> Locker {
+    process(cluster).await.1
+}
 
 async fn hold(locker: &Locker) -> LockGuard {
     locker.with_options(LockOptions::new().ttl(LONG)).acquire("r").await.unwrap()
@@ -600,7 +611,7 @@ async fn new_caller_does_not_overtake_waiters() {
 async fn current_holder_can_be_queried() {
     let cluster = new_cluster(3);
     let client = cluster.client();
-    let builder = Locker::builder().new_fleet().sim_client(&client).identity("pod-7");
+    let builder = Locker::builder().new_fleet().max_ttl(LONG).sim_client(&client).identity("pod-7");
     let (holder, (other, asks)) = (builder.connect().await.unwrap(), process(&cluster).await);
     assert_eq!(asks.holder("r").await.unwrap(), None);
     let held = hold(&holder).await;

@@ -17,13 +17,10 @@ fn lazy(cluster: &SimCluster) -> Locker {
 }
 
 #[tokio::test(start_paused = true)]
-async fn first_attempt_waits_for_the_bootstrap() {
-    for (nodes, is_remote) in [(1, false), (1, true), (3, false)] {
+async fn first_attempt_waits_for_the_quarantine_of_new_servers() {
+    for nodes in [1, 3] {
         for call in 0..5 {
             let cluster = new_cluster(nodes);
-            if is_remote {
-                cluster.set_remote();
-            }
             let locker = lazy(&cluster).with_options(LockOptions::new().wait_timeout(MS(0)));
             let once = locker.once("r", SECOND, async |_| Ok::<(), ()>(()));
             match call {

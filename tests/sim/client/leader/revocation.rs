@@ -6,7 +6,7 @@ use quorumlock::{AcquireError, LeadError, LockOptions, Locker, store::MemoryStor
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    fixture::{DEFAULT_TTL, connect_with, new_fleet, one_client, seeded_cluster},
+    fixture::{DEFAULT_TTL, connect_with, new_cluster, new_fleet, seeded_cluster},
     support::timing::{MS, SECS},
 };
 
@@ -48,7 +48,7 @@ async fn standby_succeeds_a_revoked_leader() {
 
 /// Revokes a lone leader, and waits until it has noticed.
 async fn revoked_leader(options: LockOptions) -> (Locker, impl Future<Output = LeadError>) {
-    let (_cluster, locker) = one_client(3).await;
+    let locker = connect_with(&new_cluster(3), new_fleet().max_ttl(SECS(12))).await;
     let task = tokio::spawn(lead(locker.with_options(options)));
     sleep(MS(100)).await;
     revoke(&locker).await;

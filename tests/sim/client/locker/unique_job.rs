@@ -60,7 +60,6 @@ async fn short_lived_enqueuer_works_after_a_restart() {
     cluster.crash(0);
     cluster.restart(0);
     let locker = Locker::builder().sim(&cluster).connect().await.unwrap();
-    assert!(!locker.is_ready());
     let mut queue = Vec::new();
     enqueue(&locker, &mut queue).await.unwrap();
     assert!(work(&locker, &queue[0]).await.unwrap());

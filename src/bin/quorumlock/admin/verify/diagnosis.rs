@@ -6,7 +6,7 @@ use super::observations::Observations;
 
 const SPLIT_BRAIN: &str = "a failover left the old master writable; stop it before the promotion";
 const EMPTY_RESTART: &str =
-    "all servers lost their data and looked new; set existing_fleet in every program";
+    "all servers lost their data; remove new_fleet, and use the same max_ttl in every program";
 const DATA_LOSS: &str =
     "the servers lost their data or were restored; see the failures on your backend's page";
 const DELETION: &str = "a lock was deleted, evicted or rolled back; see `quorumlock doctor`";

@@ -35,7 +35,8 @@ async fn extend_repairs_a_node_that_refused_the_acquire() {
 #[tokio::test(start_paused = true)]
 async fn late_refusal_does_not_end_a_lock_that_was_repaired_meanwhile() {
     let cluster = new_cluster(3);
-    let (process, locker) = process_with(&cluster, new_fleet().ttl(MS(1_000))).await;
+    let (process, locker) =
+        process_with(&cluster, new_fleet().ttl(MS(1_000)).max_ttl(MS(1_000))).await;
     let guard = locker.acquire("r").await.unwrap();
     // Node 1 restarts with the key and loses it shortly before its admission.
     cluster.set_persistence(1, quorumlock::sim::Persistence::Always);

@@ -101,7 +101,8 @@ async fn keys_outlast_the_validity_within_the_drift_allowance() {
         let cluster = new_cluster(3);
         (0..3).for_each(|node| cluster.set_clock_rate(node, 4_900));
         let client = cluster.client_with_clock(-4_900);
-        let (_locker, mut guard) = hold_unrenewed(&cluster, &client).await;
+        let (_locker, mut guard) =
+            hold_by(&cluster, extending(&client), LockOptions::new().without_renewal()).await;
         if is_extended {
             guard.extend(TTL * 4).await.unwrap();
         }

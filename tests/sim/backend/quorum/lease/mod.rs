@@ -53,7 +53,12 @@ const REQUESTED: Duration = Duration::from_millis(100);
 const FIRST_RENEWAL: Duration = Duration::from_millis(1_100);
 
 fn builder(client: &SimClient) -> LockerBuilder {
-    impatient().sim_client(client).ttl(TTL)
+    impatient().sim_client(client).ttl(TTL).max_ttl(TTL)
+}
+
+/// Like [`builder`], for a holder that extends its lock by up to four TTLs.
+fn extending(client: &SimClient) -> LockerBuilder {
+    builder(client).max_ttl(TTL * 4)
 }
 
 /// Acquires "r" 100 ms into the simulation.

@@ -73,7 +73,8 @@ async fn lock_on_the_only_node_survives_any_stall_below_half_the_ttl() {
     for ttl in [2_000, 5_000, 10_000, 30_000] {
         for (phase, is_partition) in (0..20).flat_map(|phase| [(phase, false), (phase, true)]) {
             let cluster = new_cluster(1);
-            let (process, locker) = process_with(&cluster, new_fleet().ttl(MS(ttl))).await;
+            let (process, locker) =
+                process_with(&cluster, new_fleet().ttl(MS(ttl)).max_ttl(MS(ttl))).await;
             let guard = locker.acquire("r").await.unwrap();
             sleep(MS(ttl * phase / 58)).await;
             if is_partition {

@@ -7,7 +7,7 @@ use crate::fixture::new_cluster;
 
 impl Job {
     pub(super) async fn operator(&self) -> Locker {
-        Locker::builder().sim(&self.cluster).connect().await.unwrap()
+        connect_despite_quarantine(Locker::builder().sim(&self.cluster)).await
     }
 
     async fn outcome(&self) -> JobOutcome {

@@ -27,9 +27,12 @@ use tokio::{
 };
 
 use crate::{
-    fixture::{new_cluster, new_fleet, process_with, set_round_trip},
+    fixture::{connect, new_cluster, new_fleet, process_with, set_round_trip},
     logs::Logs,
-    support::timing::{MS, SECS},
+    support::{
+        quarantine::connect_despite_quarantine,
+        timing::{MS, SECS},
+    },
 };
 
 /// The Unix time at which a simulation starts.
@@ -54,14 +57,15 @@ struct Replica {
 impl Job {
     async fn new(schedule: Schedule) -> Self {
         let cluster = new_cluster(3);
+        connect(&cluster).await.shutdown().await;
         // Starts the replicas between two occurrences.
-        sleep(SECS(3)).await;
+        sleep(SECS(4)).await;
         Self { cluster, schedule, behaviour: |_| (SECS(1), Ok(())), starts: Arc::default() }
     }
 
     async fn replica(&self, clock_offset_ms: i64) -> Replica {
         let client = self.cluster.client_with_wall_clock(clock_offset_ms);
-        let locker = Locker::builder().sim_client(&client).connect().await.unwrap();
+        let locker = connect_despite_quarantine(Locker::builder().sim_client(&client)).await;
         let (job, process, scheduler) = (self.clone(), client.clone(), locker.clone());
         let task = tokio::spawn(async move {
             process

@@ -73,13 +73,17 @@ fn quarantine_record_is_bound_to_marker_and_process() {
 }
 
 #[test]
-fn date_and_youth_are_bound_to_the_id_and_end_with_the_quarantine() {
+fn date_is_bound_to_the_id_and_ends_with_the_quarantine() {
     let plain = Marker { id: ID.to_owned(), ..Marker::blank() };
-    let marker = plain.clone().with_since_ms(7).into_young();
-    assert_eq!(marker.to_string(), format!("{plain}\nsince_ms: {ID} 7\nyoung: {ID}"));
-    assert_eq!((marker.since_ms(), marker.is_young()), (Some(7), true));
+    let marker = plain.clone().with_since_ms(7);
+    assert_eq!(marker.to_string(), format!("{plain}\nsince_ms: {ID} 7"));
+    assert_eq!(marker.since_ms(), Some(7));
 
     let copy = Marker { id: "e".repeat(32), ..marker.clone() };
-    assert_eq!((copy.since_ms(), copy.is_young()), (None, false));
-    assert_eq!(marker.without_quarantine_lines(), plain);
+    assert_eq!(copy.since_ms(), None);
+
+    let of_previous_release = Marker { others: vec![format!("young: {ID}")], ..plain.clone() };
+    for marker in [marker, of_previous_release] {
+        assert_eq!(marker.without_quarantine_lines(), plain);
+    }
 }

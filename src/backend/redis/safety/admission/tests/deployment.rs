@@ -22,13 +22,3 @@ fn reinstated_master_is_quarantined() {
         assert_eq!((waits.state, waits.reign), (MarkState::Waiting, reign(failover, replid2)));
     }
 }
-
-#[test]
-fn promoted_replica_without_marker_is_quarantined() {
-    for (failover, expected) in [(0, 0), (1, TTL_MS)] {
-        let mut case = Case::fresh(1);
-        let reign = Some(FailoverEpoch { failover, replid2: "0".to_owned() });
-        case.change(0, MS(0), |info| info.reign = reign);
-        assert_eq!(case.written(0, MS(0)).max_ttl_ms, expected);
-    }
-}

@@ -51,10 +51,8 @@ fn info(index: usize) -> Inspection {
         marker: None,
         max: Some(0),
         waited: Duration::ZERO,
-        had_marker: false,
         reign: None,
         unix_ms: Some(TODAY_MS),
-        uptime: None,
         may_evict: false,
         mirror: None,
         is_mirror_drained: false,
@@ -70,10 +68,9 @@ impl Case {
             names,
             keys: FleetKeys::with_prefix("q:"),
             shard: None,
-            max_ttl: None,
+            max_ttl: MS(TTL_MS),
             drift: ClockDrift::default(),
             is_new: false,
-            is_existing: false,
             trusts_durability: false,
             allows_eviction: false,
             makes_wait: true,
@@ -86,6 +83,13 @@ impl Case {
         };
         let mut case = Self { fleet, view, start: Clock::System.now() };
         (0..nodes).for_each(|index| case.see(index, info(index), MS(0)));
+        case
+    }
+
+    /// Creates a fleet of empty nodes, for a client with `new_fleet`.
+    fn declared_new(nodes: usize) -> Self {
+        let mut case = Self::fresh(nodes);
+        case.fleet.is_new = true;
         case
     }
 
@@ -243,8 +247,7 @@ fn quarantine_covers_every_known_ttl() {
         case.written(0, MS(0)).max_ttl_ms
     };
     assert_eq!(wait(&|_| ()), TTL_MS);
-    assert_eq!(wait(&|case| case.view.requested_ms = 12_000), 12_000);
-    assert_eq!(wait(&|case| case.fleet.max_ttl = Some(MS(13_000))), 13_000);
+    assert_eq!(wait(&|case| case.fleet.max_ttl = MS(13_000)), 13_000);
     for index in [0, 2] {
         let of_node = |longest_ttl_ms, state, max_ttl_ms| {
             move |case: &mut Case| {
@@ -261,7 +264,7 @@ fn quarantine_covers_every_known_ttl() {
 }
 
 #[test]
-fn marker_is_raised_before_a_longer_ttl_is_requested() {
+fn client_records_its_max_ttl_before_it_votes() {
     for state in [MarkState::Admitted, MarkState::Waiting] {
         let mut case = Case::voting(3);
         let marker = Marker { state, max_ttl_ms: 70_000, ..case.marker(0) };
@@ -447,13 +450,4 @@ fn quarantine_starts_over_under_a_new_marker() {
     let marker = case.written(0, MS(5_000));
     case.mark(0, MS(5_000), &marker);
     case.waits(0, MS(5_000) + WAIT);
-}
-
-#[test]
-fn client_that_knows_the_fleet_never_bootstraps() {
-    let mut case = Case::voting(3);
-    for index in 0..3 {
-        case.see(index, info(index), MS(0));
-    }
-    assert_eq!(case.written(0, MS(0)).max_ttl_ms, TTL_MS);
 }

@@ -43,8 +43,6 @@ struct Server {
     lock: Lock,
     /// An earlier snapshot of the marker and lock.
     disk: Option<(Option<Text>, Lock)>,
-    /// This process has run the script that writes the marker.
-    knows: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -78,15 +76,6 @@ enum Fault {
     ClockStep,
 }
 
-/// When a node without a marker skips the quarantine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Bootstrap {
-    Never,
-    /// If this process never had a marker.
-    New,
-    Always,
-}
-
 #[derive(Clone, Copy, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "each rule can be disabled separately")]
 struct Rules {
@@ -94,7 +83,8 @@ struct Rules {
     faults: &'static [Fault],
     /// The minimum quarantine duration, configured in all clients.
     max_ttl: u8,
-    bootstrap: Bootstrap,
+    /// Whether a node without a marker skips the quarantine.
+    is_new_fleet: bool,
     /// Whether clients date the marker, instead of storing the time that they have waited.
     has_dates: bool,
     date_counts_for_one_marker: bool,
@@ -119,7 +109,7 @@ const PROTOCOL: Rules = Rules {
     ttls: [2, 2],
     faults: &[Fault::Flush, Fault::Old],
     max_ttl: 0,
-    bootstrap: Bootstrap::Never,
+    is_new_fleet: false,
     has_dates: true,
     date_counts_for_one_marker: true,
     date_follows_the_marker: true,
@@ -142,7 +132,7 @@ const TWO_TTLS: Rules = Rules { ttls: [1, 2], faults: &[Fault::All, Fault::LockL
 const NEW: u8 = u8::MAX;
 
 /// Renumbers IDs by first appearance, to keep the state space finite.
-fn normalize((mut server, mut clients): World, bootstrap: Bootstrap) -> World {
+fn normalize((mut server, mut clients): World) -> World {
     let mut ids = Vec::new();
     let mut number = |text: &mut Option<Text>| {
         let Some(text) = text else { return };
@@ -157,7 +147,6 @@ fn normalize((mut server, mut clients): World, bootstrap: Bootstrap) -> World {
         number(text);
     }
     clients.iter_mut().filter_map(|client| client.observed.as_mut()).for_each(number);
-    server.knows &= bootstrap != Bootstrap::Never;
     (server, clients)
 }
 
@@ -190,7 +179,7 @@ impl Rules {
     }
 
     fn after_fault(self, fault: Fault, (server, mut clients): World) -> Option<World> {
-        let restarted = |text, lock, disk| Server { text, is_own: false, lock, disk, knows: false };
+        let restarted = |text, lock, disk| Server { text, is_own: false, lock, disk };
         let server = match fault {
             Fault::Flush => {
                 return Some((Server { text: None, is_own: false, lock: None, ..server }, clients));
@@ -297,15 +286,13 @@ impl Rules {
             } else {
                 server.text.map(|text| text.id) == observed.map(|text| text.id)
             };
-            let written = Server { text: Some(text), is_own: true, knows: true, ..server };
-            (if is_as_seen { written } else { Server { knows: true, ..server } }, me)
+            let written = Server { text: Some(text), is_own: true, ..server };
+            (if is_as_seen { written } else { server }, me)
         };
         let Some(text) = observed.filter(|_| me.is_own) else {
             let old = observed.map_or(0, |text| text.line.max(text.wait));
             let mut wait = ttl.max(self.max_ttl).max(old);
-            let bootstrap = self.bootstrap == Bootstrap::Always
-                || self.bootstrap == Bootstrap::New && !server.knows;
-            if observed.is_none() && me.vote == 0 && bootstrap {
+            if observed.is_none() && me.vote == 0 && self.is_new_fleet {
                 wait = 0;
             }
             all.push(write(self.waiting(observed, ttl, wait)));
@@ -334,13 +321,13 @@ impl Rules {
 
     /// Whether at most one client counts the node's vote in every reachable state.
     fn is_safe(self) -> bool {
-        let server = Server { text: None, is_own: false, lock: None, disk: None, knows: false };
+        let server = Server { text: None, is_own: false, lock: None, disk: None };
         let client = Client { observed: None, is_own: false, known: 0, vote: 0 };
         let start = (server, [client; 2]);
         let (mut found, mut next) = (HashSet::from([start]), VecDeque::from([start]));
         while let Some(world) = next.pop_front() {
             for after in self.next(world) {
-                let after = normalize(after, self.bootstrap);
+                let after = normalize(after);
                 if after.1.iter().all(|client| client.vote > 0) {
                     return false;
                 }
@@ -363,8 +350,7 @@ fn vote_is_exclusive_despite_data_loss() {
     assert!(TWO_TTLS.is_safe());
     assert!(Rules { released: Some(true), ..TWO_TTLS }.is_safe());
     assert!(Rules { ttls: [1, 2], max_ttl: 2, ..PROTOCOL }.is_safe());
-    let bootstrap = Bootstrap::New;
-    assert!(Rules { bootstrap, faults: &[Fault::Flush], ..PROTOCOL }.is_safe());
+    assert!(Rules { faults: &[Fault::Flush, Fault::Empty], ..PROTOCOL }.is_safe());
 }
 
 #[test]
@@ -399,8 +385,7 @@ fn documented_limits_allow_violations() {
         Rules { faults: &[Fault::Flush, Fault::ClockStep], ..PROTOCOL },
         Rules { faults: &[Fault::FailoverAndBack], ..PROTOCOL },
         Rules { ttls: [1, 2], ..PROTOCOL },
-        Rules { bootstrap: Bootstrap::Always, faults: &[Fault::Flush], ..PROTOCOL },
-        Rules { bootstrap: Bootstrap::New, faults: &[Fault::Empty], ..PROTOCOL },
+        Rules { is_new_fleet: true, faults: &[Fault::Flush], ..PROTOCOL },
     ];
     for rules in price {
         assert!(!rules.is_safe(), "{rules:?}");

@@ -69,8 +69,7 @@ fn elapsed_quarantine_watches_the_other_nodes_for_a_longer_ttl() {
 
     let longer = Marker { longest_ttl_ms: Some(30_000), ..case.marker(2) };
     case.see(2, Inspection { marker: Some(longer.to_string()), ..info(2) }, MS(10));
-    assert!(matches!(case.verdict(0, MS(10)), Verdict::Wait { .. }));
-    let raised = case.written(0, MAY_EXTEND_AFTER);
+    let raised = case.written(0, MS(10));
     assert_eq!((raised.state, raised.max_ttl_ms), (MarkState::Waiting, 30_000));
 }
 

@@ -117,7 +117,5 @@ pub fn child(arguments: &[&str]) {
 
 /// Accepts any backend, for profiling.
 async fn connect(urls: &str) -> Locker {
-    let builder = Locker::builder().urls(urls);
-    let builder = if urls.starts_with("redis") { builder.new_fleet() } else { builder };
-    builder.connect().await.expect("connected")
+    Locker::builder().urls(urls).new_fleet().connect().await.expect("connected")
 }

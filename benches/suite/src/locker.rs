@@ -265,10 +265,9 @@ pub async fn run(locker: &Locker, name: &str) -> Result<(), RunError> {
     locker.run(name, work).await
 }
 
-/// Configures this library to skip the startup quarantine of empty Redis servers.
+/// Configures this library to skip the quarantine of empty servers.
 pub fn builder(urls: &[String], ttl: Duration) -> LockerBuilder {
-    let builder = Locker::builder().urls(&urls.join(",")).ttl(ttl);
-    if urls[0].starts_with("redis") { builder.new_fleet() } else { builder }
+    Locker::builder().urls(&urls.join(",")).ttl(ttl).max_ttl(ttl).new_fleet()
 }
 
 /// Connects this library.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use distributed_lock_core::traits::LockHandle;
-use quorumlock::{FencedGuard, Locker, LockerBuilder, RunError};
+use quorumlock::{FencedGuard, Locker, RunError};
 use tokio::{
     runtime::{Builder, Runtime},
     time::{sleep, timeout},
@@ -37,17 +37,12 @@ pub struct Client<'a> {
 }
 
 impl<'a> Client<'a> {
-    /// Connects with a TTL of 10 s. `settings` applies only to quorumlock.
-    pub fn connect(
-        kind: Kind,
-        urls: &[String],
-        settings: LockerBuilder,
-        history: &'a History,
-    ) -> Self {
+    /// Connects with a TTL of 10 s. quorumlock has its default settings.
+    pub fn connect(kind: Kind, urls: &[String], history: &'a History) -> Self {
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         let locker = runtime.block_on(async {
             match kind {
-                Kind::Ours => Ok(AnyLocker::Ours(settings.urls(&urls.join(",")).connect().await?)),
+                Kind::Ours => Ok(AnyLocker::Ours(Locker::open(&urls.join(",")).await?)),
                 _ => AnyLocker::connect(kind, urls, TTL).await,
             }
         });

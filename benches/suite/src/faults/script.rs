@@ -6,8 +6,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorumlock::{Locker, LockerBuilder};
-
 use super::{
     KINDS,
     client::{Client, LIMIT, Work},
@@ -40,7 +38,6 @@ pub enum Fault {
     Restart,
     RestartAfterMissedGrant,
     UnobservedRestart,
-    UnobservedRestartOfExistingFleet,
     FrozenHolder,
     FrozenNode,
     Contention,
@@ -49,12 +46,11 @@ pub enum Fault {
 }
 
 impl Fault {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 9] = [
         Self::LongWork,
         Self::Restart,
         Self::RestartAfterMissedGrant,
         Self::UnobservedRestart,
-        Self::UnobservedRestartOfExistingFleet,
         Self::FrozenHolder,
         Self::FrozenNode,
         Self::Contention,
@@ -72,7 +68,6 @@ impl Fault {
             Self::UnobservedRestart => {
                 "A node on localhost restarts empty while the only client is frozen for 4 s"
             }
-            Self::UnobservedRestartOfExistingFleet => "The same, with `existing_fleet()`",
             Self::FrozenHolder => "The holder is frozen for 12 s",
             Self::FrozenNode => "A node is frozen for 4 s, across a renewal",
             Self::Contention => "Ten clients contend for 6 s, and hold for 100 ms",
@@ -86,14 +81,7 @@ impl Fault {
     }
 
     fn is_unobserved(self) -> bool {
-        matches!(self, Self::UnobservedRestart | Self::UnobservedRestartOfExistingFleet)
-    }
-
-    fn settings(self) -> LockerBuilder {
-        match self {
-            Self::UnobservedRestartOfExistingFleet => Locker::builder().existing_fleet(),
-            _ => Locker::builder(),
-        }
+        self == Self::UnobservedRestart
     }
 
     fn work(self) -> Work {
@@ -137,7 +125,7 @@ impl Fault {
         };
         match self {
             Self::LongWork | Self::FrozenHolder | Self::FrozenNode | Self::Contention => {}
-            Self::Restart | Self::UnobservedRestart | Self::UnobservedRestartOfExistingFleet => {
+            Self::Restart | Self::UnobservedRestart => {
                 restart(&servers[0]);
             }
             Self::RestartAfterMissedGrant => {
@@ -188,7 +176,7 @@ pub fn run(fault: Fault, nodes: usize) -> [Outcome; KINDS.len()] {
 
 impl Trial {
     fn connect(&self, library: usize) -> Client<'_> {
-        Client::connect(KINDS[library], &self.urls, self.fault.settings(), &self.histories[library])
+        Client::connect(KINDS[library], &self.urls, &self.histories[library])
     }
 
     /// Returns a client of each library, which has already used the servers.

@@ -71,7 +71,7 @@ async fn concurrent(plan: Plan, data: &mut Dataset, server: &Postgres) {
 
 async fn connect(subject: &str, server: &Postgres) -> AnyLocker {
     if subject == LISTENING {
-        let builder = quorumlock::Locker::builder().urls(&server.url());
+        let builder = quorumlock::Locker::builder().urls(&server.url()).new_fleet();
         return AnyLocker::Ours(
             builder.listen_url(server.url()).connect().await.expect("a client"),
         );

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quorumlock::{
-    ConnectError, Locker, LockerBuilder,
+    ConnectError, Locker, LockerBuilder, NodeState,
     sim::{LinkFaults, Persistence, SimCluster},
 };
 use tokio::time::sleep;
@@ -241,4 +241,16 @@ async fn first_call_of_a_lazy_client_ends_with_its_server_or_its_shutdown() {
         let ((result, waited), ()) = tokio::join!(timed(locker.try_acquire("r")), end);
         assert!(result.is_err() && waited < SECS(2) + SHORT_DELAY, "{result:?} after {waited:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn connect_awaits_any_node_whose_quarantine_is_about_to_end() {
+    let cluster = new_cluster(3);
+    let _first = connect(&cluster).await;
+    cluster.flush_all(0);
+    let _second = connect_with(&cluster, Locker::builder()).await;
+    sleep(MS(9_500)).await;
+
+    let late = connect_with(&cluster, Locker::builder()).await;
+    assert!(late.nodes().iter().all(|node| node.state == NodeState::Voting), "{late:?}");
 }

@@ -135,3 +135,18 @@ async fn clients_of_a_new_fleet_recover_after_all_nodes_restart_empty() {
         assert!(client.acquire_fenced("r").await.unwrap().token() > held.token());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn node_that_rejects_inspections_stays_excluded_while_another_changes() {
+    let cluster = new_cluster(3);
+    let locker = connect_with(&cluster, Locker::builder()).await;
+    cluster.set_error(0, Some("BUSY Redis is busy running a script"));
+    sleep(MS(6_000)).await;
+    let excluded = locker.nodes().remove(0);
+    assert!(excluded.state.to_string().contains("BUSY"), "{excluded:?}");
+
+    cluster.crash(1);
+    cluster.restart(1);
+    sleep(MS(3_000)).await;
+    assert_eq!(locker.nodes()[0].since, excluded.since, "{locker:?}");
+}

@@ -7,7 +7,7 @@ use quorumlock::{
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    fixture::{connect, new_cluster},
+    fixture::{connect, connect_with, new_cluster, new_fleet},
     support::timing::{HOUR, MS, SECS},
 };
 
@@ -118,7 +118,8 @@ async fn paused_client_does_not_backdate_a_quarantine() {
 async fn connect_awaits_a_slower_node_if_the_quorum_needs_it() {
     let cluster = new_cluster(3);
     cluster.set_persistence(0, Persistence::Always);
-    connect(&cluster).await.shutdown().await;
+    // The quarantine is too long for `connect` to wait for it.
+    connect_with(&cluster, new_fleet().max_ttl(SECS(60))).await.shutdown().await;
     restart(&cluster, 0);
 
     cluster.freeze(2);

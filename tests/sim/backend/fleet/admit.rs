@@ -195,6 +195,21 @@ async fn long_ttl_is_recorded_again_before_it_is_used() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn ttl_that_is_recorded_after_admit_outlasts_a_stale_snapshot() {
+    let cluster = new_cluster(1);
+    cluster.set_persistence(0, Persistence::Always);
+    let locker = client_with_long_record(&cluster).await;
+    admit(&cluster).await.unwrap();
+    let snapshot = marker(&cluster, 0);
+    connect_with(&cluster, long_program()).await.shutdown().await;
+    sleep(SECS(10)).await;
+
+    cluster.set_key(0, MARKER, Some(&snapshot), None);
+    restart(&cluster, [0]).await;
+    assert!(quarantine(&locker, 0) > 50);
+}
+
+#[tokio::test(start_paused = true)]
 async fn holder_that_missed_admit_writes_its_ttl_back() {
     let cluster = new_cluster(1);
     let process = cluster.client();

@@ -179,6 +179,14 @@ impl Trial {
         Client::connect(KINDS[library], &self.urls, &self.histories[library])
     }
 
+    /// Records the time to connect as a wait, because it can include a quarantine.
+    fn connect_during_outage(&self, library: usize) -> Client<'_> {
+        let started = Instant::now();
+        let client = self.connect(library);
+        self.histories[library].record_wait(started.elapsed());
+        client
+    }
+
     /// Returns a client of each library, which has already used the servers.
     fn running_clients(&self) -> Vec<Client<'_>> {
         let clients = (0..KINDS.len()).map(|library| self.connect(library));
@@ -222,7 +230,7 @@ impl Trial {
             for library in 0..KINDS.len() {
                 rivals.push(scope.spawn(move || self.connect(library).update(SHORT_WORK)));
                 if fault.is_unobserved() {
-                    scope.spawn(move || self.connect(library).probe(goes_on));
+                    scope.spawn(move || self.connect_during_outage(library).probe(goes_on));
                 }
             }
             fault.while_rivals_wait(&self.servers);

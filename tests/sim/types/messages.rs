@@ -213,5 +213,5 @@ async fn lock_that_expires_during_acquisition_names_the_limit() {
     let unrenewed = LockOptions::new().ttl(MS(280)).without_renewal().max_hold(SECS(60));
     let unrenewed = locker.with_options(unrenewed);
     let message = unrenewed.write("other").await.unwrap_err().to_string();
-    assert!(message.ends_with("raise the TTL"), "{message}");
+    assert!(message.ends_with("raise the TTL and max_ttl"), "{message}");
 }

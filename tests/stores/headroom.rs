@@ -162,7 +162,7 @@ async fn full_client_warns_once_with_the_number_and_the_remedy() {
     let [warning] = logs.messages().try_into().unwrap();
     let number = warning.split(' ').find_map(|word| word.parse::<usize>().ok()).unwrap();
     assert!(number.abs_diff(guards.len()) < guards.len() / 4, "{warning}");
-    assert!(warning.contains("use a longer TTL"), "{warning}");
+    assert!(warning.contains("raise the TTL and max_ttl"), "{warning}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -127,9 +127,9 @@ impl Locker {
         let mut guard: G =
             self.acquire_as(name, &options).boxed().await.map_err(WithLockError::Acquire)?;
         let lease = guard.borrow().lend();
-        let value = while_held(&lease, pin!(start(&lease, || body(&mut guard)))).await;
+        let ended = while_held(&lease, pin!(start(&lease, || body(&mut guard)))).await;
         let released = guard.into().release().boxed().await;
-        match (value, released) {
+        match (ended.finished(), released) {
             (Some(value), Ok(())) => Ok(value),
             (Some(value), Err(error)) => Err(WithLockError::Release { value, error }),
             (None, _) => Err(WithLockError::Lost),

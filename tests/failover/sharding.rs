@@ -98,7 +98,10 @@ async fn dead_shard_affects_only_its_own_names() {
 
     for (number, client) in [client, connect(&cluster).await].iter().enumerate() {
         let job = name_on(1, &format!("job-{number}"));
-        client.once(&job, LIMIT, async |_| Ok::<_, Box<dyn std::error::Error>>(())).await.unwrap();
+        let _outcome = client
+            .once(&job, LIMIT, async |_| Ok::<_, Box<dyn std::error::Error>>(()))
+            .await
+            .unwrap();
         assert!(client.completion_ttl(&job).await.unwrap().is_some());
         assert!(client.is_ready());
 

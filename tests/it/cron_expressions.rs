@@ -169,7 +169,7 @@ fn every_is_aligned_to_the_epoch() {
 fn invalid_expression_names_its_part() {
     for (field, expressions) in [
         ("period", &["@every", "@every 0s", "@every -5m", "@every 99ms", "@every 5"][..]),
-        ("period", &["@every 1d", "@every 99999999999999999999h", "@every 5m * * *"]),
+        ("period", &["@every 1d", "@every 1M", "@every 99999999999999999999h", "@every 5m * * *"]),
         ("time zone", &["TZ= 0 3 * * *", "CRON_TZ=Mars 0 3 * * *", "TZ=Mars @every 5m"]),
         ("expression", &["", "TZ=UTC", "@reboot", "@every5m", "0 0 3 * * * 2027"]),
         // Replicas would disagree on cronie's random values.
@@ -191,7 +191,7 @@ fn text_does_not_depend_on_whitespace_or_case() {
     for (expression, text) in [
         (" tz=europe/berlin\t0  9 * jan mon\n", "CRON_TZ=Europe/Berlin 0 9 * JAN MON"),
         ("cron_tz=utc  @Daily ", "CRON_TZ=UTC @daily"),
-        (" @EVERY  90M ", "@every 1h30m"),
+        (" @EVERY  1H30M ", "@every 1h30m"),
     ] {
         assert_eq!(cron(expression).to_string(), text);
     }

@@ -70,6 +70,7 @@ fn every_future_is_send(locker: &Locker, builder: LockerBuilder, mut guard: Lock
     is_send(locker.acquire_all(["a"]));
     is_send(locker.try_acquire_all(vec![String::new()]));
     is_send(locker.acquire_all_fenced(["a"]));
+    is_send(locker.run_all(["a"], async |_| Ok::<_, RunError>(())));
     is_send(locker.permit("a", 5));
     is_send(locker.try_permit("a", 5));
     is_send(async { locker.node_events().next().await });
@@ -108,8 +109,8 @@ fn every_released_future_is_send(locker: Locker) {
             sleep(Duration::ZERO).await;
             Ok::<_, &str>(owned.len())
         };
-        locker.once("a", Duration::MAX, body).await?;
-        locker.once_per("a", Duration::MAX, body).await?;
+        let _outcome = locker.once("a", Duration::MAX, body).await?;
+        let _outcome = locker.once_per("a", Duration::MAX, body).await?;
         let mut jobs = Vec::new();
         let lead = locker.lead("a", async move |term: &mut FencedGuard| {
             jobs.push((owned.clone(), term.token()));

@@ -76,7 +76,7 @@ async fn recipes(data: &mut Dataset, urls: &[String], round: usize) -> Result<()
     count(data, "`permit`", OURS, Box::pin(locker.permit("pool", 5))).await?.release().await?;
     count(data, "`read`", OURS, Box::pin(locker.read("shared"))).await?.release().await?;
     count(data, "`write`", OURS, Box::pin(locker.write("shared"))).await?.release().await?;
-    count(data, "`once`, including the release", OURS, Box::pin(once)).await?;
+    let _outcome = count(data, "`once`, including the release", OURS, Box::pin(once)).await?;
     locker.shutdown().await;
     Ok(())
 }

@@ -172,11 +172,22 @@ fn parse_zone(name: &str) -> Result<TimeZone, ScheduleError> {
 fn parse_period(text: &str, min: Duration) -> Result<Duration, ScheduleError> {
     let text = text.trim();
     let invalid = |reason: &str| ScheduleError::new("period", text, reason);
+    if may_mean_months(text) {
+        return Err(invalid("M is ambiguous; write m for minutes, or use @monthly"));
+    }
+
     let period = text.to_ascii_lowercase().parse::<SignedDuration>().map_err(|_| {
         invalid("expected hours, minutes, seconds or milliseconds, such as 24h, 1h30m or 500ms")
     })?;
     let period = Duration::try_from(period).ok().filter(|period| *period >= min);
     period.ok_or_else(|| invalid(&format!("it must be at least {min:?}")))
+}
+
+/// Whether the first unit of a duration is `M`, which means months to systemd and minutes to others.
+#[must_use]
+pub fn may_mean_months(duration: &str) -> bool {
+    let mut units = duration.split(|c: char| !c.is_ascii_alphabetic());
+    units.find(|unit| !unit.is_empty()) == Some("M")
 }
 
 /// Parses a cron expression without a time zone.

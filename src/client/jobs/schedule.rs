@@ -164,6 +164,16 @@ impl Schedule {
         iter::successors(self.after(start), |time| self.after(*time)).map(system_time)
     }
 
+    /// Returns when the job `name` starts its run for the scheduled time `at`, after the jitter.
+    #[cfg(feature = "cli")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn start_with_jitter(&self, name: &str, at: SystemTime) -> SystemTime {
+        let at = millis(at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default());
+        let named = Self { job: name.to_owned(), ..self.clone() };
+        system_time(named.start_of(self.current(at)))
+    }
+
     pub(crate) fn check(&self) -> Result<(), OptionsError> {
         if matches!(self.times, Times::Every(period) if period < MIN_PERIOD) {
             return Err(OptionsError::TooShort { name: "period", least: MIN_PERIOD });

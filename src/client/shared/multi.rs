@@ -1,6 +1,10 @@
 //! All-or-nothing acquisition of multiple locks.
 
-use std::{borrow::Borrow, pin::pin, time::Duration};
+use std::{
+    borrow::Borrow,
+    pin::{Pin, pin},
+    time::Duration,
+};
 
 use futures::{FutureExt, StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::time::Instant;
@@ -13,7 +17,7 @@ use crate::{
         guard::{Guard, LockGuard, fenced_guard::FencedGuard},
         locker::{
             Locker,
-            run::{RunError, until_lost},
+            run::{Ended, RunError, run_result, until_lost},
         },
     },
     types::{
@@ -28,7 +32,7 @@ const MAX_LOCKS: usize = 64;
 /// A set of held locks. The set is lost as soon as any of its locks is lost.
 ///
 /// Returned by [`Locker::acquire_all`], by [`Locker::permits`] and, as `AllGuard<FencedGuard>`, by
-/// [`Locker::acquire_all_fenced`].
+/// [`Locker::acquire_all_fenced`]. [`Locker::run_all`] lends one to its closure.
 ///
 /// # Drop
 ///
@@ -100,12 +104,17 @@ impl<G: Borrow<LockGuard> + Into<LockGuard>> AllGuard<G> {
     /// Dropping the future cancels `work`. The locks stay held.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, RunError> {
         let _workers: Vec<_> = self.guards.iter().map(|guard| guard.borrow().worker()).collect();
-        let locks: Vec<_> = self.losses().collect();
-        let output = Box::pin(until_lost(&locks, || self.is_lost(), self.lost(), pin!(work))).await;
-        match output {
-            Some(output) if !self.is_lost() => Ok(output),
-            _ => Err(RunError::Lost),
-        }
+        self.until_lost(pin!(work)).await.finished().ok_or(RunError::Lost)
+    }
+
+    fn until_lost<T>(
+        &self,
+        work: Pin<&mut impl Future<Output = T>>,
+    ) -> impl Future<Output = Ended<T>> {
+        Box::pin(async move {
+            let locks: Vec<_> = self.losses().collect();
+            until_lost(&locks, || self.is_lost(), self.lost(), work).await
+        })
     }
 
     fn losses(&self) -> impl Iterator<Item = &LossSignal> {
@@ -244,6 +253,55 @@ impl Locker {
     ) -> Result<AllGuard<FencedGuard>, AcquireError> {
         let names = Self::in_order(names)?;
         self.take_all(&names, None).boxed().await
+    }
+
+    /// Acquires multiple locks like [`acquire_all_fenced`](Self::acquire_all_fenced), runs `body`
+    /// under them like [`run`](Self::run), and releases them.
+    ///
+    /// `body` is cancelled if any of the locks is lost.
+    ///
+    /// # Errors
+    ///
+    /// See [`run`](Self::run). The errors of [`acquire_all`](Self::acquire_all) are wrapped in
+    /// [`RunError::Acquire`].
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`run`](Self::run).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> anyhow::Result<()> {
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
+    /// # async fn transfer(_: &[quorumlock::FencedGuard]) -> anyhow::Result<()> { Ok(()) }
+    /// locker.run_all(["account:9", "account:7"], async |locks| transfer(locks.guards()).await).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn run_all<N: AsRef<str>, T, E: From<RunError>>(
+        &self,
+        names: impl IntoIterator<Item = N>,
+        body: impl AsyncFnOnce(&AllGuard<FencedGuard>) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let all = self.acquire_all_fenced(names).await.map_err(RunError::Acquire)?;
+
+        // Only a closure that finishes ends the loan. The `async` block defers its call until the
+        // locks have been checked.
+        all.losses().for_each(|loss| loss.set_lent(true));
+        let ended = all.until_lost(pin!(async { body(&all).await })).await;
+        if matches!(ended, Ended::Finished(_)) {
+            all.losses().for_each(|loss| loss.set_lent(false));
+        }
+
+        let was_gone = if all.guards.iter().any(|guard| self.awaits_release(guard)) {
+            all.release().await.is_err_and(|error| error.is_lost())
+        } else {
+            // Dropping the guard releases the locks.
+            false
+        };
+        run_result(ended, was_gone)
     }
 
     /// Sorts, deduplicates and validates the names.

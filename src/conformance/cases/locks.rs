@@ -10,7 +10,7 @@ use futures::future::{join, join_all};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    AcquireError, ExtendError, LockGuard, LockOptions, Locker,
+    AcquireError, ExtendError, LockGuard, LockOptions, Locker, Once,
     conformance::{
         context::{
             Context, HOUR, POLL, SECOND, TTL, assert_acquirable, assert_contended, assert_waits,
@@ -184,7 +184,7 @@ async fn key_prefixes_are_isolated(cx: &Context) {
     let nested = cx.builder().key_prefix(format!("{}nested:", cx.prefix));
     let (a, b) = join(cx.client(), connect(nested)).await;
     let _guard = b.acquire("lock").await.unwrap();
-    b.once("job", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
+    assert_eq!(b.once("job", HOUR, async |_| Ok::<(), ()>(())).await, Ok(Once::Ran(())));
     assert_eq!(a.holders().await, Ok(vec![]));
     assert_eq!(a.completions().await, Ok(vec![]));
     assert_acquirable(&a, "lock").await;

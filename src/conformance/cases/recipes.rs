@@ -255,8 +255,8 @@ async fn calls_work_inside_a_spawned_task(cx: &Context) {
     let task = tokio::spawn(async move {
         locker.run("a", async |guard| Ok::<_, RunError>(guard.token())).await.unwrap();
         locker.acquire("a").await.unwrap().extend(TTL).await.unwrap();
-        locker.once("b", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
-        locker.once_per("c", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
+        assert_eq!(locker.once("b", HOUR, async |_| Ok::<(), ()>(())).await, Ok(Once::Ran(())));
+        assert_eq!(locker.once_per("c", HOUR, async |_| Ok::<(), ()>(())).await, Ok(Once::Ran(())));
         locker.lead_with("d", async |_| ()).await.unwrap();
         locker.acquire_all(["e", "f"]).await.unwrap().release().await.unwrap();
         let _permit = locker.permit("g", 2).await.unwrap();

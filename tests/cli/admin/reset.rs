@@ -73,7 +73,7 @@ async fn reset_waits_for_the_longest_old_ttl() {
 #[tokio::test]
 async fn reset_adds_nodes() {
     let fleet = Fleet::start(3);
-    run_job(&fleet.urls()[..2]).await;
+    let _outcome = run_job(&fleet.urls()[..2]).await;
     assert!(fleet[0].get(MARKER).unwrap().contains("longest_ttl_ms: 2000"));
     let partial = builder(&fleet.urls()[1..]).prepare_reset(builder(&fleet.urls()[1..])).await;
     assert!(matches!(partial, Err(ResetError::UnlistedNodes { .. })), "{partial:?}");
@@ -105,7 +105,7 @@ async fn reset_refuses_a_fleet_that_is_in_use() {
 #[tokio::test]
 async fn reset_checks_for_locks_after_retiring_the_old_nodes() {
     let (old, new) = (Fleet::start(1), Fleet::start(1));
-    run_job(&old.urls()).await;
+    let _outcome = run_job(&old.urls()).await;
     old[0].ok(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]);
     assert_reset(&new, &["--from", &old[0].url(), "--yes"], 0, "waiting");
     // The newest command comes first, and only markers are written with EVAL.
@@ -134,7 +134,7 @@ async fn until_watched(server: &Server) {
 #[tokio::test]
 async fn reset_revives_a_retired_node_only_from_the_current_fleet() {
     let [first, second, third] = [1; 3].map(Fleet::start);
-    run_job(&first.urls()).await;
+    let _outcome = run_job(&first.urls()).await;
     move_fleet(&first.urls(), &second.urls()).await.unwrap();
     let advice = format!("use the new node list ({}; these are names, not URLs)", second[0].addr());
     let refusal = builder(&first.urls()).connect().await.unwrap_err().to_string();
@@ -153,7 +153,7 @@ async fn reset_revives_a_retired_node_only_from_the_current_fleet() {
 #[tokio::test]
 async fn retired_node_names_the_database_and_prefix_of_its_successors() {
     let (old, new) = (Fleet::start(1), Fleet::start(1));
-    run_job(&old.urls()).await;
+    let _outcome = run_job(&old.urls()).await;
     let in_database = [format!("{}/3", new[0].url())];
     let current = || builder(&in_database).key_prefix("other:");
     current().prepare_reset(builder(&old.urls())).await.unwrap().apply().await.unwrap();
@@ -174,7 +174,7 @@ async fn retired_node_names_the_database_and_prefix_of_its_successors() {
 #[ignore = "slow"]
 async fn move_back_from_a_lost_fleet_names_the_way_out() {
     let (first, second) = (Fleet::start(1), Fleet::start(1));
-    run_job(&first.urls()).await;
+    let _outcome = run_job(&first.urls()).await;
     move_fleet(&first.urls(), &second.urls()).await.unwrap();
     let options = ["--from", &second[0].url(), "--yes"];
     second[0].restart();
@@ -191,7 +191,7 @@ async fn interrupted_reset_is_repeated_with_the_same_lists() {
     let fleet = Fleet::start(3);
     let urls = fleet.urls();
     let (old, new) = (&urls[..2], &urls[1..]);
-    run_job(old).await;
+    let _outcome = run_job(old).await;
     // The last node accepts markers, but no job records.
     fleet[2].ok(&["ACL", "SETUSER", "default", "resetkeys", "~*:marker", "~*:max", "~*:waited"]);
     let interrupted = move_fleet(old, new).await;
@@ -209,7 +209,7 @@ async fn interrupted_reset_is_repeated_with_the_same_lists() {
 async fn reset_from_the_wrong_database_changes_nothing() {
     let (old, new) = (Fleet::start(1), Fleet::start(1));
     let in_database = [format!("{}/2", old[0].url())];
-    run_job(&in_database).await;
+    let _outcome = run_job(&in_database).await;
     assert_reset(&new, &["--from", &old[0].url(), "--yes"], 64, "database number");
     assert_reset(&new, &["--yes"], 64, "--from");
     assert_eq!([old[0].keys(), new[0].keys()], [[""; 0]; 2]);
@@ -258,7 +258,7 @@ async fn reset_detects_a_lock_that_is_released_during_its_wait() {
 #[tokio::test]
 async fn reset_does_not_overwrite_a_concurrent_change() {
     let (old, new) = (Fleet::start(1), Fleet::start(1));
-    run_job(&old.urls()).await;
+    let _outcome = run_job(&old.urls()).await;
     let (from, to) = (old.urls(), new.urls());
     let mut reset = Box::pin(move_fleet(&from, &to));
     // Pauses the reset between its writes to the new and the old node.

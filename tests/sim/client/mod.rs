@@ -11,3 +11,4 @@ mod bursts;
 mod overload;
 mod hot_name;
 mod signals;
+mod unfinished;

@@ -208,6 +208,11 @@ impl History {
         self.retry = may_retry.then_some(retry);
     }
 
+    /// Prevents any retry of the latest occurrence, whatever limit a replica has.
+    pub(crate) fn use_up_attempts(&mut self) {
+        self.starts = u32::MAX;
+    }
+
     /// Returns the planned retry, unless its occurrence precedes `earliest`.
     pub(crate) fn pending_retry(&self, earliest: u64) -> Option<Retry> {
         if self.latest? < earliest { None } else { self.retry }

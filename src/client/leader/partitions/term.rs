@@ -167,7 +167,7 @@ impl Term {
         let started = Instant::now();
         let working = async {
             let work = pin!(work(guard, self.partition));
-            if let Some(Err(error)) = while_held(lease, work).await {
+            if let Some(Err(error)) = while_held(lease, work).await.result() {
                 // Work that fails has no more stopped its tasks than work that is cancelled.
                 lease.loss().set_lent(true);
                 self.record_failure(started);

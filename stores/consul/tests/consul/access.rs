@@ -49,7 +49,7 @@ async fn documented_policy_is_sufficient() {
         assert_eq!(client.holders().await.unwrap().len(), 1);
         guard.release().await.unwrap();
     }
-    client.once("once", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
+    let _outcome = client.once("once", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
     assert_eq!(client.completions().await.unwrap(), ["once"]);
     assert_eq!(client.diagnose().await[0].problems, [""; 0]);
     assert!(client.is_ready());

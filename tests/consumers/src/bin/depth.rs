@@ -99,6 +99,7 @@ async fn level_9() {
         locker.acquire_all([NAME]),
         locker.try_acquire_all([NAME]),
         locker.acquire_all_fenced([NAME]),
+        locker.run_all([NAME], async |_| Ok::<_, quorumlock::RunError>(work().await)),
         locker.permit(NAME, 2),
         locker.try_permit(NAME, 2),
         locker.read(NAME),

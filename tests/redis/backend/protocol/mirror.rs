@@ -44,7 +44,7 @@ async fn locks_and_records_survive_a_full_server() {
     };
     let (locker, rival) = (connect().await, connect().await);
     let run = async || locker.once("job", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
-    run().await;
+    let _outcome = run().await;
     let (mut kept, released) =
         (locker.acquire("kept").await.unwrap(), locker.acquire("released").await.unwrap());
     squeeze(&server).await;
@@ -76,7 +76,7 @@ async fn server_that_cannot_evict_runs_no_hash_command() {
     for args in [["--maxmemory", "100mb"], ["--maxmemory-policy", "volatile-lru"]] {
         let server = Server::with_args(&args);
         let locker = builder(server.url()).connect().await.unwrap();
-        locker.once("job", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
+        let _outcome = locker.once("job", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
         assert_eq!(["hmget", "hset", "hdel", "hscan"].map(|command| server.calls(command)), [0; 4]);
     }
 }
@@ -126,7 +126,7 @@ async fn administration_uses_the_mirror_before_the_first_inspection() {
     let locker = builder(server.url()).connect().await.unwrap();
     let lazy = || builder(server.url()).connect_lazy().unwrap();
     for _ in 0..5 {
-        locker.once("job", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
+        let _outcome = locker.once("job", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
         server.del("quorumlock:done:job");
         assert_eq!(lazy().completions().await.unwrap(), ["job"]);
         assert!(lazy().delete_completion("job").await.unwrap());

@@ -155,7 +155,7 @@ async fn connect_and_jobs_wait_for_a_loading_server() {
         sleep(MS(500)).await;
         locker.once("job", SECS(60), async |_| Ok::<_, RunError>(())).await
     };
-    tokio::join!(load_for(SECS(1)), run_job).1.unwrap();
+    let _outcome = tokio::join!(load_for(SECS(1)), run_job).1.unwrap();
 }
 
 // After a reconnection, a renewal needs an inspection.

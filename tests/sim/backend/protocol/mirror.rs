@@ -64,7 +64,7 @@ async fn free_locks_are_granted_while_cache_entries_are_evicted() {
 async fn server_that_cannot_evict_has_no_mirror() {
     let cluster = new_cluster(1);
     let (_, locker) = process_with(&cluster, patient()).await;
-    locker.once("job", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
+    let _outcome = locker.once("job", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
     let keys = cluster.keys(0);
     assert!(!keys.contains_key(MIRROR) && !keys[MARKER].contains("mirror"), "{keys:?}");
 }
@@ -176,7 +176,7 @@ async fn record_is_copied_from_and_into_mirrors() {
     let cluster = evicting(3, 0, "volatile-lru");
     let (_, locker) = process_with(&cluster, patient()).await;
     let run = async || locker.once("job", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
-    run().await;
+    let _outcome = run().await;
     for node in 0..3 {
         evict_all(&cluster);
         cluster.crash(node);
@@ -308,7 +308,7 @@ async fn evicted_record_is_restored_when_the_server_stops_evicting() {
     cluster.set_persistence(0, Persistence::Always);
     let (_, locker) = process_with(&cluster, patient()).await;
     let run = async || locker.once("job", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
-    run().await;
+    let _outcome = run().await;
     evict_all(&cluster);
     for policy in ["noeviction", "volatile-lru", "noeviction"] {
         cluster.set_eviction_policy(0, policy);
@@ -332,7 +332,7 @@ async fn abandoned_mirror_does_not_restore_a_detached_lock() {
         let builder = if is_trusted { builder.trust_durability() } else { builder };
         let locker = builder.connect().await.unwrap();
         let job = async || locker.once("job", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
-        job().await;
+        let _outcome = job().await;
         let ticket = locker.acquire("x").await.unwrap().detach(24 * HOUR).await.unwrap();
 
         cluster.crash(0);

@@ -103,7 +103,7 @@ async fn records_are_copied_while_tokens_are_ahead_of_the_clock() {
 async fn restarted_node_proves_no_absence_while_tokens_are_ahead_of_the_clock() {
     let cluster = tokens_ahead_of_the_clock();
     let (_, locker) = process(&cluster).await;
-    once(&locker).await.unwrap();
+    let _outcome = once(&locker).await.unwrap();
     cluster.deny_command(0, "SCAN");
     cluster.delete_key(2, DONE);
     restart(&cluster, 1).await;
@@ -155,7 +155,7 @@ async fn each_node_is_scanned_once_even_if_the_copying_client_dies() {
 async fn locked_job_keeps_copying_pending_across_a_takeover() {
     let cluster = new_cluster(3);
     let (client, first) = process(&cluster).await;
-    once(&first).await.unwrap();
+    let _outcome = once(&first).await.unwrap();
     // The record is on the first of three pages.
     fill(&cluster, "z", 2_500);
     let _guard = first.acquire("r").await.unwrap();
@@ -175,7 +175,7 @@ async fn paused_copy_does_not_undo_a_reset() {
     for outlives_the_lock in [false, true] {
         let cluster = new_cluster(3);
         let ((client, locker), (_, operator)) = (process(&cluster).await, process(&cluster).await);
-        once(&locker).await.unwrap();
+        let _outcome = once(&locker).await.unwrap();
         sleep(MS(100)).await;
         cluster.delete_key(0, DONE);
         set_latency(&client, 20);
@@ -202,7 +202,7 @@ async fn delayed_copy_is_not_written_under_another_clients_lock() {
     for delay in (50..=80).step_by(2) {
         let cluster = new_cluster(3);
         let ((client, locker), (_, operator)) = (process(&cluster).await, process(&cluster).await);
-        once(&locker).await.unwrap();
+        let _outcome = once(&locker).await.unwrap();
         sleep(MS(100)).await;
         cluster.delete_key(0, DONE);
         set_latency(&client, 20);

@@ -106,7 +106,10 @@ async fn panic_in_a_closure_cancels_both_tokens() {
         for method in OWNERS {
             let tokens = Tokens::default();
             let running = call(&locker, method, Ending::Panics, &tokens);
-            AssertUnwindSafe(running).catch_unwind().await.unwrap_err();
+            let mut running = AssertUnwindSafe(running).catch_unwind();
+            // Only a schedule continues after the panic.
+            let ended = timeout(MINUTE, &mut running).await;
+            assert_eq!(matches!(ended, Ok(Err(_))), method != "schedule", "{method}");
             assert_eq!(tokens.cancelled(), [true, true], "{method}");
         }
     }

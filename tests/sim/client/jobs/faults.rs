@@ -123,9 +123,10 @@ async fn records_survive_a_rolling_restart_with_their_ttl() {
     let cluster = new_cluster(3);
     let ((_, locker), _second) = (process(&cluster).await, process(&cluster).await);
     for job in 0..40 {
-        locker.once(&job.to_string(), HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
+        let _outcome =
+            locker.once(&job.to_string(), HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
     }
-    once(&locker).await.unwrap();
+    let _outcome = once(&locker).await.unwrap();
     let written = Instant::now();
     for node in 0..3 {
         restart(&cluster, node).await;
@@ -141,7 +142,7 @@ async fn records_survive_a_rolling_restart_with_their_ttl() {
 async fn copying_waits_for_the_lock_and_does_not_undo_a_reset() {
     let cluster = new_cluster(3);
     let (_, locker) = process(&cluster).await;
-    once(&locker).await.unwrap();
+    let _outcome = once(&locker).await.unwrap();
     let guard = locker.acquire("r").await.unwrap();
     restart(&cluster, 0).await;
     assert_eq!(recorded_on(&cluster), [1, 2]);

@@ -119,7 +119,7 @@ async fn job_runs_once_in_each_of_many_periods() {
                     ran.fetch_add(1, Ordering::Relaxed);
                     work(Ok(7)).await
                 };
-                locker.once_per("r", PERIOD, body).await.unwrap();
+                let _outcome = locker.once_per("r", PERIOD, body).await.unwrap();
                 due += PERIOD;
             }
         }));

@@ -139,7 +139,7 @@ async fn one_off_job_that_returns_at_the_loss_is_not_recorded() {
 
     let mut shutdown = Box::pin(locker.shutdown());
     timeout(MS(100), &mut shutdown).await.unwrap_err();
-    assert!(matches!(call.finish().await, Err(OnceError::NotRemembered { .. })));
+    assert!(matches!(call.finish().await, Err(OnceError::Lost)));
     shutdown.await;
     assert_eq!(other.completion_ttl("job").await.unwrap(), None);
 }

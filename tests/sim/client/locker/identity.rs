@@ -61,7 +61,7 @@ async fn cancelled_calls_leave_no_key_and_restore_the_ticket() {
 #[tokio::test(start_paused = true)]
 async fn call_with_an_identity_repairs_a_completion_record() {
     let (cluster, locker) = one_client(3).await;
-    once(&locker).await.unwrap();
+    let _outcome = once(&locker).await.unwrap();
     cluster.delete_key(0, DONE);
 
     // A node only accepts the copy if the job's lock has the expected value.

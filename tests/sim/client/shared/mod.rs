@@ -2,6 +2,7 @@
 
 mod mixed_load;
 mod multi;
+mod run_all;
 mod read_write;
 mod semaphore;
 mod semaphore_load;

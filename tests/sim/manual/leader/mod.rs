@@ -118,12 +118,9 @@ async fn hung_leader_is_replaced_only_with_the_timeout() {
 }
 
 #[tokio::test]
-async fn leader_that_returns_after_a_loss_leads_again_only_with_the_loop() {
+async fn leader_that_returns_after_a_loss_leads_again() {
     let locker =
         Locker::builder().store(MemoryStore::new()).ttl(SHORT_TTL).connect().await.unwrap();
-    REPLICA.scope(("naive", Step::Blocks), naive_relay(&locker)).await.unwrap();
-    assert_eq!(ENDED.take(), ["naive"]);
-
     let stop = CancellationToken::new();
     let leader = start("leader", Step::Blocks, locker, &stop);
     eventually_async("a second term", LIMIT, || ENDED.with_borrow(Vec::len) > 1).await;

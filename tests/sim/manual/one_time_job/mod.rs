@@ -66,7 +66,8 @@ async fn waiter_takes_over_from_a_hung_replica_only_with_max_hold() {
             if has_max_hold {
                 wait_for_migration(&first).await.unwrap_err();
             } else {
-                first.once("migration-42", HOUR, async |_| migrate().await).await.unwrap();
+                let _outcome =
+                    first.once("migration-42", HOUR, async |_| migrate().await).await.unwrap();
             }
         };
         let waits = async {

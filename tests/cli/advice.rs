@@ -28,21 +28,27 @@ fn doctor_warns_of_two_nodes_once() {
 }
 
 #[test]
-fn capital_m_is_explained() {
+fn capital_m_is_refused_where_it_could_mean_months() {
     let fleet = used_fleet(1);
-    for (period, has_note) in
-        [("1M", true), ("1M 2d", true), ("1H30M", false), ("1m", false), ("1Min", false)]
-    {
-        let output = run(&fleet, &["run", "--once-per", period, period, "true"]);
-        assert!(output.status.success(), "{output:?}");
-        assert_eq!(stderr(&output).contains("not months"), has_note, "{output:?}");
+    for (period, is_refused) in [
+        ("1M", true),
+        ("1 M 2s", true),
+        ("1H30M", false),
+        ("1m", false),
+        ("1Min", false),
+        ("720h", false),
+    ] {
+        let every = format!("@every {period}");
+        for args in [
+            &["run", "--once-per", period, period, "true"][..],
+            &["cron", "--next", "1", "--catch-up", period, "@daily"],
+            &["cron", "--next", "1", &every],
+        ] {
+            let output = run(&fleet, args);
+            assert_eq!(output.status.code(), Some(if is_refused { 64 } else { 0 }), "{output:?}");
+            assert_eq!(stderr(&output).contains("M is ambiguous"), is_refused, "{output:?}");
+        }
     }
-
-    let preview = |schedule| run(&fleet, &["cron", "--next", "1", schedule]);
-    assert!(stderr(&preview("@every 1M")).contains("720h"));
-    assert_eq!(stderr(&preview("@every 1H30M")), "");
-    assert!(preview("@every 720h").status.success());
-    assert!(run(&fleet, &["run", "--once-per", "720h", "job", "true"]).status.success());
 }
 
 #[test]

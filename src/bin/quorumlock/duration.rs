@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use quorumlock::may_mean_months;
+
 /// Parses a duration such as `30s`, `1.5h` or `1h30m`. Case is ignored, and the default unit is seconds.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     let text = text.trim().to_ascii_lowercase();
@@ -21,11 +23,12 @@ pub(crate) fn parse_positive(text: &str) -> Result<Duration, String> {
     if duration.is_zero() { Err("must be greater than zero".into()) } else { Ok(duration) }
 }
 
-/// Whether the first unit in `text` is `M`, which means minutes here, but months to systemd.
-pub(crate) fn may_mean_months(text: &str) -> bool {
-    let from_first_number = text.trim_start_matches(|c: char| !c.is_ascii_digit());
-    let mut units = from_first_number.split(|c: char| !c.is_ascii_alphabetic());
-    units.find(|unit| !unit.is_empty()) == Some("M")
+/// Like [`parse`], for a duration that is long enough to be meant in months.
+pub(crate) fn parse_period(text: &str) -> Result<Duration, String> {
+    if may_mean_months(text) {
+        return Err("M is ambiguous; write m for minutes, or 720h for 30 days".into());
+    }
+    parse(text)
 }
 
 /// Divides a duration, returning zero if `parts` is zero.

@@ -22,6 +22,8 @@ pub(crate) enum End {
     Lost,
     /// The command was terminated because of `--max-hold`.
     MaxHold,
+    /// The command succeeded, but its background processes had to be terminated.
+    Abandoned,
     /// This process received SIGINT, and it ended the command or the wait.
     Interrupted,
     /// The arguments or configuration are invalid.
@@ -44,7 +46,7 @@ impl End {
         Self::Signalled(signal.unwrap_or(0))
     }
 
-    /// Returns the outcome for a signal received before the command started.
+    /// Returns the outcome for a signal that has stopped the wait or the run.
     pub(crate) fn by(signal: Signal) -> Self {
         if signal == Signal::INT {
             return Self::Interrupted;
@@ -60,7 +62,7 @@ impl End {
             Self::NotStarted { is_missing: true } => 127,
             Self::NotStarted { is_missing: false } => 126,
             Self::NoQuorum => 69,
-            Self::Lost | Self::MaxHold => 70,
+            Self::Lost | Self::MaxHold | Self::Abandoned => 70,
             Self::Interrupted => 130,
             Self::Usage => 64,
             Self::Unwritten => 74,

@@ -129,11 +129,15 @@ async fn dispatch(Arguments { servers, action }: Arguments) -> Result<End, Failu
 
     match action {
         Action::Run(run) => {
+            run.task.check_name().map_err(|why| Failure::new(End::Usage, why))?;
             let mut run =
                 run.without_flock_options().map_err(|why| Failure::new(End::Usage, why))?;
             run::run(&fleet_for(&mut run.task.hold, servers)?, &run).await
         }
-        Action::Lead(mut task) => run::lead(&fleet_for(&mut task.hold, servers)?, &task).await,
+        Action::Lead(mut task) => {
+            task.check_name().map_err(|why| Failure::new(End::Usage, why))?;
+            run::lead(&fleet_for(&mut task.hold, servers)?, &task).await
+        }
         Action::Cron(mut cron) => match cron.next {
             Some(count) => preview::print(&cron, count),
             None => cron::cron(&fleet_for(&mut cron.hold, servers)?, cron).await,
@@ -162,5 +166,6 @@ async fn dispatch(Arguments { servers, action }: Arguments) -> Result<End, Failu
         Action::Watch(watch) => {
             process::watch(watch).await.map_err(|error| Failure::new(End::Usage, &error))
         }
+        Action::Exec(exec) => Err(process::exec(&exec)),
     }
 }

@@ -6,3 +6,5 @@ mod single_child;
 mod terminal;
 #[cfg(target_os = "linux")]
 mod wrapping;
+#[cfg(target_os = "linux")]
+mod hidden;

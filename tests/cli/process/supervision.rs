@@ -171,7 +171,7 @@ fn background_processes_stop_before_the_release() {
         sh -c 'echo $$ >>pids; exec sleep 60' &
         while test \"$(wc -l <pids)\" != 2; do sleep 0.01; done";
     let mut held = Held::start(&fleet, &["--ttl", "2s"], leaves, 2);
-    assert_eq!(held.status(), 0);
+    assert_eq!(held.status(), 70);
     assert!(!held.runs() && held.folder.path().join("written").exists());
 }
 
@@ -274,4 +274,21 @@ fn readers_share_a_lock_that_a_writer_holds_alone() {
         held.status();
     }
     assert_eq!(run(&fleet, &["run", "--read", "--write", "job", "true"]).status.code(), Some(64));
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn command_dies_if_quorumlock_and_its_watcher_are_killed_together() {
+    for action in ["run", "lead"] {
+        let fleet = used_fleet(1);
+        let script = "trap '' TERM; echo $PPID >watcher; echo $$ >pids; exec sleep 600";
+        let held = Held::begin(&fleet, &[action], script, 1);
+        let watcher = fs::read_to_string(held.folder.path().join("watcher")).unwrap();
+
+        // Neither process may react to the death of the other.
+        signal(held.quorumlock.id(), Signal::STOP);
+        signal(watcher.trim().parse().unwrap(), Signal::KILL);
+        signal(held.quorumlock.id(), Signal::KILL);
+        eventually("the end of the command", LIMIT, || !held.runs());
+    }
 }

@@ -147,3 +147,14 @@ fn prompt_accepts_any_spelling_of_yes_and_reports_a_refusal() {
     terminal.press("\"$Q\" free job\n", "[y/N]");
     terminal.press("Yes\n", "status=0>");
 }
+
+#[test]
+fn ctrl_c_reaches_the_command_despite_a_drain_and_so_records_no_success() {
+    let fleet = used_fleet(1);
+    let mut terminal = Terminal::open(&fleet);
+    let script = "trap 'exit 0' INT; echo started; while :; do sleep 0.1; done";
+    fs::write(terminal.folder.path().join("job"), script).unwrap();
+    terminal.press("\"$Q\" cron --drain 1h job '* * * * * *' sh job\n", "started");
+    terminal.press("\x03", "status=130>");
+    assert!(terminal.screen().contains("may not have finished"), "{}", terminal.screen());
+}

@@ -77,7 +77,8 @@ fn only_daemons_survive_a_normal_exit() {
     let runs: Vec<bool> = pids.iter().map(|id| is_running(*id)).collect();
     assert_eq!(runs, [true, false]);
     signal(pids[0], Signal::KILL);
-    assert!(output.status.success() && text(&output.stderr).contains("background"), "{output:?}");
+    assert_eq!(output.status.code(), Some(70));
+    assert!(text(&output.stderr).contains("background"), "{output:?}");
 }
 
 #[test]
@@ -173,4 +174,19 @@ fn quoted_command_line_gets_advice() {
     let output = run(&fleet, &["run", "job", "echo ran"]);
     assert_eq!(output.status.code(), Some(127), "{output:?}");
     assert!(text(&output.stderr).contains("remove the quotes"), "{output:?}");
+}
+
+#[test]
+fn first_word_of_the_command_is_not_taken_for_a_missing_name() {
+    let fleet = used_fleet(1);
+    for action in ["run -n", "run --once-per 1h", "lead"] {
+        let output = bash(&fleet, &format!(r#""$Q" {action} $UNSET -- nice echo ran"#));
+        assert_eq!((output.status.code(), text(&output.stdout)), (Some(64), ""), "{output:?}");
+        assert!(text(&output.stderr).contains("name is missing"), "{output:?}");
+    }
+    let output = bash(&fleet, r#""$Q" cron $UNSET '* * * * * *' -- nice echo ran"#);
+    assert_eq!((output.status.code(), text(&output.stdout)), (Some(64), ""), "{output:?}");
+
+    let valid = r#""$Q" run -- -x echo a; "$Q" run x echo -- b; "$Q" run -c 'echo c' -- x"#;
+    assert_eq!(text(&bash(&fleet, valid).stdout), "a\n-- b\nc\n");
 }

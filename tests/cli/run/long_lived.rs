@@ -2,7 +2,7 @@
 
 use std::{
     io::{BufRead, BufReader},
-    os::unix::fs::PermissionsExt,
+    os::unix::{fs::PermissionsExt, process::ExitStatusExt},
     process::Stdio,
     time::SystemTime,
 };
@@ -50,6 +50,12 @@ impl Held {
         eventually("the exit", LIMIT, || self.quorumlock.try_wait().unwrap().is_some());
         self.status()
     }
+}
+
+/// Returns an hourly schedule that is due in a few seconds.
+fn soon() -> String {
+    let due = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() + 5;
+    format!("{} {} * * * *", due % 60, due / 60 % 60)
 }
 
 fn has_completion_record(fleet: &Fleet) -> bool {
@@ -243,4 +249,108 @@ fn standby_that_starts_in_a_quarantine_logs_its_wait_for_the_leader() {
     let impatient = run(&fleet, &["run", "-w", "0", "other", "true"]);
     assert!(text(&impatient.stderr).contains("or use -n"), "{impatient:?}");
     standby.wait_for_log("waiting for job (held by");
+}
+
+#[test]
+fn announced_run_includes_its_jitter() {
+    let fleet = used_fleet(1);
+    let mut cron = quorumlock(&fleet, &["cron", "--jitter=1h", "job", "@every 1000000h", "true"]);
+    let mut cron = cron.stderr(Stdio::piped()).spawn().unwrap();
+    let line = BufReader::new(cron.stderr.take().unwrap()).lines().next().unwrap().unwrap();
+    cron.kill().unwrap();
+    cron.wait().unwrap();
+    assert!(line.contains("next run: 2084-01-29T16:") && !line.contains(":00:00+"), "{line}");
+}
+
+#[test]
+fn command_that_exits_cleanly_at_a_signal_is_not_recorded() {
+    support::process::stop_ignoring(Signal::INT);
+    let script = format!("trap 'exit 0' INT; {WORKER}");
+    let once: &[&str] = &["run", "--once-per=1h", "job"];
+    for args in [once, &[once, &["--single-child"]].concat(), CRON] {
+        for stop in [Signal::TERM, Signal::INT] {
+            let fleet = used_fleet(1);
+            let mut held = start(&fleet, args, "", &script);
+            held.wait_for_starts(1);
+            signal(held.quorumlock.id(), stop);
+
+            // After SIGINT, the process dies of that signal.
+            let status = held.quorumlock.wait().unwrap();
+            let shown = status.code().or(status.signal().map(|signal| 128 + signal));
+            assert_eq!(shown, Some(128 + stop.as_raw()), "{args:?}: {}", held.log());
+            assert!(!fleet[0].keys().iter().any(|key| key.contains(":done:")), "{args:?}");
+        }
+    }
+}
+
+#[test]
+fn another_machine_finishes_a_stopped_run() {
+    let fleet = used_fleet(1);
+    let schedule = soon();
+    let args = ["cron", "job", &schedule];
+    let mut stopped = start(&fleet, &args, "", WORKER);
+    stopped.wait_for_starts(1);
+    let other = start(&fleet, &args, "", "echo $$ >pids");
+    signal(stopped.quorumlock.id(), Signal::TERM);
+    assert_eq!(stopped.exit_code(), 143);
+    other.wait_for_starts(1);
+}
+
+#[test]
+fn signal_to_all_processes_of_a_draining_run_records_no_success() {
+    let fleet = used_fleet(1);
+    let script = format!("echo $PPID >watcher; {WORKER}");
+    let mut held = start(&fleet, &[CRON, &["--drain=1h"]].concat(), "", &script);
+    held.wait_for_starts(1);
+    let watcher = fs::read_to_string(held.folder.path().join("watcher")).unwrap();
+
+    // The order of systemd's default `KillMode`.
+    let command = read_pids(held.folder.path())[0];
+    for process in [held.quorumlock.id(), watcher.trim().parse().unwrap(), command] {
+        signal(process, Signal::TERM);
+    }
+    assert_eq!(held.exit_code(), 143);
+    assert!(held.log().contains("stopped") && !has_completion_record(&fleet), "{}", held.log());
+}
+
+#[test]
+fn command_that_signals_its_own_group_can_succeed() {
+    let fleet = used_fleet(1);
+    let script = "trap '' TERM; kill -TERM $PPID $$";
+    let mut held = start(&fleet, &["run", "--once-per=1h", "job"], "", script);
+    assert_eq!(held.exit_code(), 0);
+    assert!(fleet[0].get("quorumlock:done:job").is_some());
+}
+
+#[test]
+fn terminated_background_process_fails_a_successful_command() {
+    let fleet = used_fleet(1);
+    let abandons = "sleep 60 &";
+    for (args, script, status) in [
+        (&["run", "job"][..], abandons, 70),
+        (LEAD, abandons, 70),
+        (&["run", "--once-per=1h", "job"], abandons, 70),
+        (&["run", "job"], "sleep 60 & exit 3", 3),
+    ] {
+        let mut held = start(&fleet, &[args, &["--ttl=4s"]].concat(), "", script);
+        assert_eq!(held.exit_code(), status, "{args:?}");
+        assert!(held.log().contains("wait for them"), "{}", held.log());
+    }
+    assert_eq!(fleet[0].get("quorumlock:done:job"), None);
+}
+
+#[test]
+fn run_that_abandons_a_process_fails_without_a_retry() {
+    let fleet = used_fleet(1);
+    let schedule = soon();
+    let args = ["cron", "--ttl=4s", "job", &schedule];
+    let machines = [(); 2].map(|()| start(&fleet, &args, "", "echo $$ >>pids; sleep 60 &"));
+    let starts = || machines.iter().map(Held::starts).sum::<usize>();
+    let have_given_up = || machines.iter().all(|held| held.log().contains("giving up"));
+    eventually("the end of the occurrence", LIMIT, || have_given_up() || starts() > 1);
+
+    assert_eq!(starts(), 1);
+    let status = run(&fleet, &["jobs", "status", "job"]);
+    assert!(text(&status.stdout).contains("background processes"), "{status:?}");
+    assert!(!has_completion_record(&fleet));
 }

@@ -16,7 +16,7 @@ use self::reference::{ALL_STATUSES, OUTPUT};
 pub(crate) use self::{
     deployment::{Admit, FleetAction, Reset, Verify},
     inspect::{Format, Jobs, JobsAction, Selection, Who},
-    run::{Cron, Hold, Period, Run, Task, Watch},
+    run::{Cron, Exec, Hold, Run, Task, Watch},
     servers::Servers,
 };
 
@@ -121,4 +121,7 @@ pub(crate) enum Action {
     /// Terminate the command before its lock expires (used internally by run and lead)
     #[command(hide = true)]
     Watch(Watch),
+    /// Execute the command so that it dies with its parent (used internally by watch)
+    #[command(hide = true)]
+    Exec(Exec),
 }

@@ -4,13 +4,14 @@ pub(super) const STATUSES: &str = "\
 Exit status: the command's own status, 128 + N if signal N terminated it, or:
    64  invalid arguments or config file
    69  too few servers are available; the command did not run
-   70  the lock was lost before the command finished, or --max-hold elapsed
+   70  the lock was lost, --max-hold elapsed, or background processes were terminated
    75  the lock is already held (see -E)
   126  the command could not be executed
   127  the command was not found";
 
 pub(super) const PROCESSES: &str = "\
-Starting: Options go before or after the lock name, and -- is optional. The command is executed \
+Starting: Options go before or after the lock name. An optional -- follows the name, unless that \
+starts with a dash. The command is executed \
 directly, but a script without a shebang runs in a shell. It inherits the environment and all \
 open file descriptors. Durations look like 500ms, 1.5s, 5min, 1h30m or 1d; case is ignored, and \
 a bare number means seconds.
@@ -38,7 +39,8 @@ script. Ctrl-Z also suspends renewal, so resume within a third of the TTL.
 Termination: Descendants are terminated even in other process groups and sessions. If the \
 command exits but leaves processes running, they receive SIGTERM after a quarter of the TTL, \
 with a warning, and SIGKILL after another quarter. A nested run whose command ignores SIGTERM is \
-killed along with that command, so the inner lock stays held until its TTL expires. No signal \
+killed along with that command, so the inner lock stays held until its TTL expires. If quorumlock \
+and its watcher process are both killed, Linux kills the command, but not its descendants. No signal \
 can be sent while the whole machine is paused. On Linux and macOS, time spent suspended counts \
 towards the deadlines; on other systems it may not.
 
@@ -53,7 +55,7 @@ Exit status, unless a command's own status is returned:
     1  no such lock, job or record; a check found a problem; or a prompt was declined
    64  invalid arguments or config file, or --yes is needed because stdin is not a terminal
    69  too few servers are available, a server is unusable, or verify was inconclusive
-   70  the lock was lost before the command finished, or --max-hold elapsed
+   70  the lock was lost, --max-hold elapsed, or background processes were terminated
    74  the output could not be written; a closed pipe is not an error
    75  a lock is held, or the servers are still in use
   126  the command could not be executed

@@ -17,7 +17,7 @@ use crate::duration;
 ///
 /// Termination signals sent to quorumlock are forwarded to the command and its descendants, unless
 /// you pass --single-child. Background processes that outlive the command are terminated, except
-/// daemons that called setsid.
+/// daemons that called setsid. A successful command then fails with status 70.
 ///
 /// The command receives the lock name in QUORUMLOCK_NAME and a fencing token in QUORUMLOCK_TOKEN.
 /// The token is greater than that of every earlier holder.
@@ -56,6 +56,8 @@ pub(crate) struct Run {
     /// between runs. After a success, all machines skip the command until 90% of TIME has passed
     /// since it started. After a failure, the next machine runs it. QUORUMLOCK_TOKEN is not set.
     ///
+    /// After SIGTERM or SIGINT, status 0 does not count as a success, and becomes 128 + N.
+    ///
     /// If the command is running on another machine, this run waits for it. It takes over if that
     /// run fails, and skips if it succeeds, even after the period has ended. Shortening TIME does
     /// not shorten an existing record; a warning is printed while that record outlasts the new
@@ -63,8 +65,8 @@ pub(crate) struct Run {
     ///
     /// On SQLite, this option doubles a command's disk writes. If dozens of such commands start
     /// together, pass --ttl 30s.
-    #[arg(long, value_name = "TIME", value_parser = Period::parse, group = "mode")]
-    pub(crate) once_per: Option<Period>,
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_period, group = "mode")]
+    pub(crate) once_per: Option<Duration>,
     /// Use a semaphore that allows up to NUMBER concurrent commands (at most 512)
     ///
     /// All callers should pass the same number. "quorumlock who" lists the permits as NAME#1,
@@ -95,19 +97,6 @@ pub(crate) struct Run {
     shared: bool,
     #[command(flatten)]
     pub(crate) task: Task,
-}
-
-/// A duration that is long enough to be meant in months.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Period {
-    pub(crate) length: Duration,
-    pub(crate) is_ambiguous: bool,
-}
-
-impl Period {
-    fn parse(text: &str) -> Result<Self, String> {
-        Ok(Self { length: duration::parse(text)?, is_ambiguous: duration::may_mean_months(text) })
-    }
 }
 
 const SHARED: &str = "-s is not supported, because a shared run would not exclude a plain run of the \
@@ -148,6 +137,18 @@ pub(crate) struct Task {
     pub(crate) command: Vec<OsString>,
 }
 
+impl Task {
+    /// Fails if `--` precedes the name, which is then probably the first word of the command.
+    pub(crate) fn check_name(&self) -> Result<(), &'static str> {
+        let after_dashes = env::args_os().skip_while(|argument| argument != "--").skip(1).count();
+        let follows_dashes = !self.command.is_empty() && after_dashes > self.command.len();
+        if follows_dashes && !self.name.starts_with('-') {
+            return Err("the lock's name is missing; put it before --");
+        }
+        Ok(())
+    }
+}
+
 /// Run a command on a schedule, on one of the machines that run this subcommand
 ///
 /// Runs in the foreground until it receives a signal, and prints warnings to stderr. Runs never
@@ -173,8 +174,8 @@ pub(crate) struct Cron {
     /// How late a missed run may still start
     ///
     /// Values below 5s count as 5s.
-    #[arg(long, value_name = "TIME", value_parser = Period::parse, default_value = "1h")]
-    pub(crate) catch_up: Period,
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_period, default_value = "1h")]
+    pub(crate) catch_up: Duration,
     /// Delay each run by up to TIME, to spread jobs that share a schedule
     ///
     /// All machines compute the same delay from the name and the scheduled time. It is at most half
@@ -192,10 +193,10 @@ pub(crate) struct Cron {
     /// SIGTERM, SIGINT, SIGHUP and SIGQUIT are then not forwarded, and no new run starts. After TIME
     /// or a second signal, the command is terminated, and the run counts as failed even if it exits
     /// with status 0. Signals that reach the command directly bypass the drain, as with Ctrl-C on a
-    /// terminal or systemd's default KillMode.
+    /// terminal or systemd's default KillMode, so signal only the main quorumlock process.
     ///
-    /// Without this option, the signal is forwarded immediately, quorumlock waits for the command,
-    /// and the run counts as complete if the command exits with status 0.
+    /// Without this option, the signal is forwarded immediately, and quorumlock waits for the command.
+    /// A run whose command has received SIGTERM or SIGINT counts as failed, even with status 0.
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) drain: Option<Duration>,
     /// Print the next NUMBER run times in the schedule's time zone, and exit
@@ -265,4 +266,12 @@ pub(crate) struct Watch {
     pub(crate) max_hold_ns: u64,
     #[arg(required = true)]
     pub(crate) command: Vec<OsString>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Exec {
+    /// The ID of the watcher process.
+    pub(crate) parent: u32,
+    pub(crate) program: OsString,
+    pub(crate) arguments: Vec<OsString>,
 }

@@ -12,9 +12,11 @@ mod drain;
 mod trouble;
 mod job;
 mod program;
+mod launcher;
 
 pub(crate) use self::{
     job::{Exports, Job},
+    launcher::exec,
     program::check_command,
     signals::{Signals, exit_by_interrupt, not_ignored},
     tree::is_ancestor,

@@ -1,13 +1,13 @@
-//! Detects a command that cannot start, which `lead` and `cron` might otherwise not try for days.
+//! Finds executables, and detects a command that cannot start, which `lead` and `cron` might otherwise not try for days.
 
 use std::{
     env,
-    error::Error,
     ffi::{OsStr, OsString},
     fs::File,
     io::{self, ErrorKind, Read},
-    os::unix::ffi::OsStrExt,
+    os::unix::{ffi::OsStrExt, process::CommandExt},
     path::Path,
+    process::Command,
 };
 
 use rustix::fs::{Access, access};
@@ -25,19 +25,26 @@ const CRLF: &str = "the script has Windows line ends (CRLF), so its interpreter 
 /// Fails with the exit status that starting the command would produce.
 pub(crate) fn check_command(command: &[OsString]) -> Result<(), Failure> {
     let Some(program) = command.first() else { return Ok(()) };
-    search(program, MAX_DEPTH).map_err(|error| {
+    check_program(program).map_err(|error| {
         let is_missing = error.kind() == ErrorKind::NotFound;
         Failure::new(End::NotStarted { is_missing }, &explain_failed_start(program, &error))
     })
 }
 
-/// Fails if `program` is a script whose interpreter is missing. The system would report the script
-/// itself as missing.
-pub(super) fn check_script(program: &OsStr) -> io::Result<()> {
-    let Err(error) = search(program, MAX_DEPTH) else { return Ok(()) };
-    let is_of_interpreter =
-        error.get_ref().is_some_and(<dyn Error + Send + Sync>::is::<InterpreterError>);
-    if is_of_interpreter && error.kind() == ErrorKind::NotFound { Err(error) } else { Ok(()) }
+/// Fails if `program` or its interpreter cannot be executed. The system would report a script whose
+/// interpreter is missing as missing itself.
+pub(super) fn check_program(program: &OsStr) -> io::Result<()> {
+    search(program, MAX_DEPTH)
+}
+
+/// Returns a command that runs a subcommand of this executable. On Linux, it works even if an upgrade
+/// has replaced the file.
+pub(super) fn own_command(subcommand: &str) -> io::Result<Command> {
+    let path =
+        if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { env::current_exe()? };
+    let mut command = Command::new(path);
+    command.arg0("quorumlock").arg(subcommand);
+    Ok(command)
 }
 
 /// Returns the message for a program that cannot be started.
@@ -97,17 +104,13 @@ fn check_interpreter(head: &[u8], depth: u8) -> io::Result<()> {
     Ok(())
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct InterpreterError(String);
-
 fn interpreter_error(name: &OsStr, error: &io::Error) -> io::Error {
     let message = if name.as_bytes().ends_with(b"\r") {
         CRLF.to_owned()
     } else {
         format!("interpreter {}: {error}", name.to_string_lossy())
     };
-    io::Error::new(error.kind(), InterpreterError(message))
+    io::Error::new(error.kind(), message)
 }
 
 /// Returns a script's interpreter, and the program that it starts if the line is a plain `env PROGRAM`.

@@ -112,9 +112,11 @@ impl Scope {
     pub(super) fn forward_to_command(&self, received: Received, command: Pid) {
         let has_received = match self {
             Self::Tree { origin } => {
-                let command = Process::read(command.as_raw_nonzero().get());
+                let is_in_group = |member: &Process| {
+                    member.id == command.as_raw_nonzero().get() && member.group == origin.group
+                };
                 received.is_from_terminal
-                    && command.is_some_and(|command| command.group == origin.group)
+                    && members(origin, Daemons::Included).iter().any(is_in_group)
             }
             Self::Group { .. } => false,
         };
@@ -127,9 +129,10 @@ impl Scope {
     pub(super) fn forward(&self, received: Received, command: Option<Pid>, daemons: Daemons) {
         let signal = received.signal;
         if let Self::Tree { origin } = self {
-            let command = Process::read(Pid::as_raw(command));
-            for process in members(origin, daemons) {
-                if is_recipient(received, &process, command, origin.group) {
+            let members = members(origin, daemons);
+            let command = members.iter().copied().find(|member| member.id == Pid::as_raw(command));
+            for process in &members {
+                if is_recipient(received, process, command, origin.group) {
                     process.signal(signal);
                 }
             }

@@ -1,6 +1,11 @@
 //! Receives the signals that are forwarded to the command, and reaps orphans.
 
-use std::{collections::VecDeque, fs, io, os::unix::net};
+use std::{
+    collections::VecDeque,
+    fs, io, mem,
+    os::unix::net,
+    sync::{Arc, atomic::AtomicBool},
+};
 
 use rustix::process::{Signal, WaitOptions, getpid, wait};
 use signal_hook::{
@@ -15,6 +20,8 @@ use tokio::{
 
 pub(super) const TERMINATION_SIGNALS: [Signal; 4] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
+/// The termination signals that ask a command to stop. The others also serve to reload, or to dump its state.
+const STOP_SIGNALS: [Signal; 2] = [Signal::INT, Signal::TERM];
 /// Signals that are forwarded only to the command itself.
 const OTHERS: &[Signal] = &[
     Signal::USR1,
@@ -46,6 +53,7 @@ pub(crate) struct Signals {
     delivery: SignalDelivery<UnixStream, WithRawSiginfo>,
     queue: VecDeque<Received>,
     ending: Option<Signal>,
+    stop: Option<Received>,
 }
 
 impl Signals {
@@ -57,7 +65,7 @@ impl Signals {
         let handled = forwarded().chain([Signal::CHILD]).map(Signal::as_raw);
         let delivery =
             SignalDelivery::with_pipe(UnixStream::from_std(read)?, write, WithRawSiginfo, handled)?;
-        Ok(Self { delivery, queue: VecDeque::new(), ending: None })
+        Ok(Self { delivery, queue: VecDeque::new(), ending: None, stop: None })
     }
 
     /// Waits for a signal that ends the program while no command is running. Cancel safe.
@@ -87,10 +95,29 @@ impl Signals {
         self.ending
     }
 
+    /// The latest SIGTERM or SIGINT received.
+    pub(super) fn stop(&mut self) -> Option<Received> {
+        self.collect();
+        self.stop
+    }
+
     /// Discards the termination signals that `receive` has returned, because the command survived them.
     pub(super) fn dismiss_received(&mut self) {
-        let queued = self.queue.iter().map(|received| received.signal);
-        self.ending = queued.rev().find(|signal| TERMINATION_SIGNALS.contains(signal));
+        self.ending = None;
+        self.stop = None;
+        for received in mem::take(&mut self.queue) {
+            self.enqueue(received);
+        }
+    }
+
+    fn enqueue(&mut self, received: Received) {
+        self.queue.push_back(received);
+        if TERMINATION_SIGNALS.contains(&received.signal) {
+            self.ending = Some(received.signal);
+        }
+        if STOP_SIGNALS.contains(&received.signal) {
+            self.stop = Some(received);
+        }
     }
 
     fn collect(&mut self) {
@@ -98,10 +125,7 @@ impl Signals {
             let signal = Signal::from_named_raw(info.si_signo);
             let Some(signal) = signal.filter(|signal| *signal != Signal::CHILD) else { continue };
             let is_from_terminal = info.si_code == SI_KERNEL && FROM_TERMINALS.contains(&signal);
-            self.queue.push_back(Received { signal, is_from_terminal });
-            if TERMINATION_SIGNALS.contains(&signal) {
-                self.ending = Some(signal);
-            }
+            self.enqueue(Received { signal, is_from_terminal });
         }
         reap_orphans();
     }
@@ -128,6 +152,15 @@ pub(super) fn survive_group_signals() -> io::Result<Option<unix::Signal>> {
         drop(handle(signal)?);
     }
     not_ignored([Signal::TSTP]).next().map(handle).transpose()
+}
+
+/// Returns a flag that SIGTERM and SIGINT set. Unlike a receiver, it has no delay.
+pub(super) fn stop_flag() -> io::Result<Arc<AtomicBool>> {
+    let flag = Arc::default();
+    for signal in not_ignored(STOP_SIGNALS) {
+        signal_hook::flag::register(signal.as_raw(), Arc::clone(&flag))?;
+    }
+    Ok(flag)
 }
 
 fn forwarded() -> impl Iterator<Item = Signal> {

@@ -1,8 +1,13 @@
 //! The process tree, from Linux's `/proc`. Other systems report no processes.
 
-use std::{collections::BTreeMap, fs, iter, path::Path, process};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, iter,
+    path::Path,
+    process,
+};
 
-use rustix::process::{Pid, Signal, getpid, kill_process};
+use rustix::process::{Pid, Signal, getpgid, getpid, getsid, kill_process};
 
 /// IDs are 0 if they are outside this PID namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +35,27 @@ impl Process {
 
     pub(super) fn read(id: i32) -> Option<Self> {
         Self::parse(id, &String::from_utf8_lossy(&fs::read(format!("/proc/{id}/stat")).ok()?))
+    }
+
+    /// Describes a child of `parent` that `/proc` hides, as `hidepid` does with any process that is not
+    /// dumpable. It counts as newer than all others.
+    fn hidden(id: i32, parent: i32) -> Option<Self> {
+        let pid = Pid::from_raw(id)?;
+        let group = getpgid(Some(pid)).ok()?.as_raw_nonzero().get();
+        let session = getsid(Some(pid)).ok()?.as_raw_nonzero().get();
+        let started = u64::MAX;
+        Some(Self { id, parent, group, session, has_terminal: false, is_stopped: false, started })
+    }
+
+    /// Returns the IDs of the children, including hidden ones. Those of a hidden process are unknown.
+    fn child_ids(&self) -> Vec<i32> {
+        let threads = fs::read_dir(format!("/proc/{}/task", self.id));
+        let mut ids = Vec::new();
+        for thread in threads.into_iter().flatten().flatten() {
+            let list = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+            ids.extend(list.split_whitespace().filter_map(|id| id.parse::<i32>().ok()));
+        }
+        ids
     }
 
     fn parse(id: i32, stat: &str) -> Option<Self> {
@@ -65,6 +91,8 @@ pub(super) fn adopt_orphans() {
 }
 
 /// Lists the selected children of this process and their descendants, including zombies. Parents come first.
+///
+/// The hidden children of a hidden process appear only once they are orphans.
 pub(super) fn descendants(is_selected: impl Fn(&Process) -> bool) -> Vec<Process> {
     let Some(current) = Process::current() else { return Vec::new() };
 
@@ -75,14 +103,25 @@ pub(super) fn descendants(is_selected: impl Fn(&Process) -> bool) -> Vec<Process
         children.entry(process.parent).or_default().push(process);
     }
 
-    let mut pending = children.remove(&current.id).unwrap_or_default();
+    let mut pending = take_children(&current, &mut children);
     pending.retain(is_selected);
     let mut found = Vec::new();
     while let Some(process) = pending.pop() {
-        pending.extend(children.remove(&process.id).unwrap_or_default());
+        pending.extend(take_children(&process, &mut children));
         found.push(process);
     }
     found
+}
+
+/// Removes the children of `parent` from the `visible` processes, and adds the hidden ones.
+fn take_children(parent: &Process, visible: &mut BTreeMap<i32, Vec<Process>>) -> Vec<Process> {
+    let mut children = visible.remove(&parent.id).unwrap_or_default();
+    let known: BTreeSet<i32> = children.iter().map(|child| child.id).collect();
+    for id in parent.child_ids().into_iter().filter(|id| !known.contains(id)) {
+        // The child may also have started after the scan.
+        children.extend(Process::read(id).or_else(|| Process::hidden(id, parent.id)));
+    }
+    children
 }
 
 /// Whether this process descends from the process `id`.

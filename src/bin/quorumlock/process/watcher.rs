@@ -9,7 +9,8 @@ use std::{
     io,
     ops::ControlFlow,
     os::{fd::OwnedFd, unix::process::ExitStatusExt},
-    process::{Child, Command, ExitStatus},
+    process::ExitStatus,
+    sync::atomic::Ordering,
     thread,
     time::Duration,
 };
@@ -25,7 +26,8 @@ use tokio::{
 
 use super::{
     deadlines::Limits,
-    program::{check_script, explain_failed_start},
+    launcher,
+    program::explain_failed_start,
     protocol::{Channel, Report, Request},
     scope::{Daemons, Scope},
     signals::{self, Received, TERMINATION_SIGNALS},
@@ -46,7 +48,7 @@ struct Watcher {
     limits: Limits,
     /// When `--max-hold` elapses.
     hold_until: Duration,
-    /// The outcome, fixed by the command's exit or its termination, whichever is first.
+    /// The outcome, set by the command's exit or its termination, whichever is first.
     end: Option<End>,
     /// Whether SIGTERM was forwarded, so that even a successful exit is not a normal one.
     is_cancelled: bool,
@@ -69,6 +71,7 @@ enum Recipients {
 /// Runs the command, and reports its outcome to the parent.
 pub(crate) async fn watch(arguments: Watch) -> io::Result<End> {
     let mut ctrl_z = signals::survive_group_signals()?;
+    let was_signalled = signals::stop_flag()?;
     let mut child_exits = unix::signal(SignalKind::child())?;
     // This process's stdin is a socket, over which the parent passes the command's stdin.
     let (channel, stdin) = Channel::to_parent()?;
@@ -105,6 +108,9 @@ pub(crate) async fn watch(arguments: Watch) -> io::Result<End> {
         }
     }
 
+    if was_signalled.load(Ordering::SeqCst) {
+        watcher.channel.send(&Report::Signalled);
+    }
     // `end` is unset if the lock was too close to expiry to start the command.
     watcher.channel.send(&Report::Ended(watcher.end.unwrap_or(End::Lost)));
     Ok(End::Exited(0))
@@ -142,7 +148,7 @@ impl Watcher {
             return self.scope.leave();
         };
 
-        match spawn(program, arguments, stdin) {
+        match launcher::spawn(program, arguments, stdin) {
             Ok(child) => {
                 self.scope.command_started();
                 self.command = Some(Pid::from_child(&child));
@@ -243,7 +249,12 @@ impl Watcher {
     fn terminate(&mut self, now: Duration) {
         self.is_terminating = true;
         match self.end {
-            Some(_) => self.channel.send(&Report::Note(BACKGROUND.to_owned())),
+            Some(end) => {
+                self.channel.send(&Report::Note(BACKGROUND.to_owned()));
+                if end == End::Exited(0) && !self.is_cancelled {
+                    self.end = Some(End::Abandoned);
+                }
+            }
             None if now >= self.hold_until => self.end = Some(End::MaxHold),
             None => self.end = Some(End::Lost),
         }
@@ -269,17 +280,5 @@ impl Watcher {
             return EXIT_POLL_INTERVAL;
         }
         clock::POLL_INTERVAL.min(self.limits.term_at().saturating_sub(clock::now()))
-    }
-}
-
-/// Like `execvp`, leaves an executable file without a shebang to the shell.
-fn spawn(program: &OsString, arguments: &[OsString], stdin: &OwnedFd) -> io::Result<Child> {
-    check_script(program)?;
-    let start = |command: &mut Command| command.args(arguments).stdin(stdin.try_clone()?).spawn();
-    match start(&mut Command::new(program)) {
-        Err(error) if Errno::from_io_error(&error) == Some(Errno::NOEXEC) => {
-            start(Command::new("/bin/sh").args(["-c", r#"exec "$@""#, "sh"]).arg(program))
-        }
-        result => result,
     }
 }

@@ -6,7 +6,6 @@ use std::{
         fd::OwnedFd,
         unix::{net::UnixStream, process::CommandExt},
     },
-    path::PathBuf,
     process::Command,
     time::Duration,
 };
@@ -15,6 +14,7 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, kill_process_group
 use tokio::time::sleep;
 
 use super::{
+    program::own_command,
     protocol::{Channel, Report, Request},
     scope::Scope,
     signals::reap_orphans,
@@ -34,8 +34,8 @@ impl Watched {
     pub(super) fn start(configure: impl FnOnce(&mut Command)) -> io::Result<Self> {
         tree::adopt_orphans();
         let (ours, theirs) = UnixStream::pair()?;
-        let mut command = Command::new(own_program()?);
-        configure(command.arg0("quorumlock").arg("watch").stdin(OwnedFd::from(theirs)));
+        let mut command = own_command("watch")?;
+        configure(command.stdin(OwnedFd::from(theirs)));
 
         let needs_group = Scope::needs_group();
         if needs_group {
@@ -85,9 +85,4 @@ impl Watched {
             sleep(Duration::from_millis(10)).await;
         }
     }
-}
-
-/// Returns the path of this executable. On Linux, it stays valid if an upgrade replaces the file.
-fn own_program() -> io::Result<PathBuf> {
-    if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }
 }

@@ -26,6 +26,15 @@ enum Stop {
     SchedulerFailed(AcquireError),
 }
 
+/// Why a run has failed.
+#[derive(Debug, thiserror::Error)]
+#[error("{cause}")]
+struct FailedRun {
+    cause: String,
+    /// Whether the command itself has finished, so that a retry would repeat its effects.
+    is_final: bool,
+}
+
 /// Runs until a signal arrives.
 pub(crate) async fn cron(fleet: &Fleet, cron: Cron) -> Result<End, Failure> {
     let schedule = preview::schedule(&cron)?;
@@ -86,7 +95,9 @@ impl Runner<'_> {
         wait: Wait,
     ) -> Stop {
         let job = async |lock: &FencedGuard, at: SystemTime| self.run(lock, at).await;
-        let mut scheduler = pin!(locker.schedule(&self.task.name, schedule, job));
+        let is_final = |failed: &FailedRun| failed.is_final;
+        let mut scheduler =
+            pin!(locker.schedule_with_final_errors(&self.task.name, schedule, is_final, job));
 
         // A new job's times count from the first poll, which must therefore precede the wait for the servers.
         if let Some(Err(error)) = scheduler.as_mut().now_or_never() {
@@ -104,7 +115,7 @@ impl Runner<'_> {
 
     /// Runs the command for the scheduled time `at`. Returns the cause of a failure, which the
     /// scheduler logs.
-    async fn run(&self, lock: &FencedGuard, at: SystemTime) -> Result<(), String> {
+    async fn run(&self, lock: &FencedGuard, at: SystemTime) -> Result<(), FailedRun> {
         // Notify `between_runs` to unlock `self.state`, which it holds while no command runs.
         self.due.notify_one();
         let State { signals, job: slot } = &mut *self.state.lock().await;
@@ -119,10 +130,16 @@ impl Runner<'_> {
         };
         let job = slot.take();
 
+        if let Some(signal) = job.as_ref().and_then(|job| job.interruption(signals)) {
+            let signal = signal.as_raw();
+            let cause = format!("the command received signal {signal}, and may not have finished");
+            return Err(FailedRun { cause, is_final: false });
+        }
         if end == End::Exited(0) {
             return Ok(());
         }
-        Err(Self::failure_cause(end, job.as_ref()))
+        let cause = Self::failure_cause(end, job.as_ref());
+        Err(FailedRun { cause, is_final: end == End::Abandoned })
     }
 
     fn failure_cause(end: End, job: Option<&Job>) -> String {
@@ -133,6 +150,9 @@ impl Runner<'_> {
             End::Lost => job.map(Job::explain_loss).unwrap_or_default(),
             End::MaxHold => {
                 "terminated the command because it ran for longer than --max-hold".to_owned()
+            }
+            End::Abandoned => {
+                "terminated background processes that outlived the command".to_owned()
             }
             End::Signalled(signal) => format!("the command was terminated by signal {signal}"),
             End::Interrupted => "the command was interrupted by SIGINT".to_owned(),

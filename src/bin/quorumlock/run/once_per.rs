@@ -145,7 +145,11 @@ impl Session<'_> {
             let mut signals = shared_signals.lock().await;
             let job = started_job.insert(Job::start(task, locker, lock, Exports::default())?);
             let end = job.ended(Some(lock), &mut signals).await;
-            if end == End::Exited(0) { Ok(()) } else { Err(end) }
+            match job.interruption(&mut signals) {
+                Some(signal) => Err(End::by(signal)),
+                None if end == End::Exited(0) => Ok(()),
+                None => Err(end),
+            }
         };
 
         tokio::select! {

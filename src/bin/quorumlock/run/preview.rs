@@ -5,10 +5,8 @@ use std::{env, time::SystemTime};
 use jiff::{Timestamp, tz::TimeZone};
 use quorumlock::Schedule;
 
-use super::messages::{length_of, note_minutes};
 use crate::{
     args::Cron,
-    duration::may_mean_months,
     exit::End,
     output::{
         failure::{Failure, note},
@@ -22,11 +20,7 @@ const FORMAT: &str = "%Y-%m-%dT%H:%M:%S%.f%:z %a";
 pub(super) fn schedule(cron: &Cron) -> Result<Schedule, Failure> {
     let schedule = Schedule::cron(cron.expression(), cron.zone())
         .map_err(|error| Failure::new(End::Usage, &error))?;
-    if is_interval(cron) && may_mean_months(cron.expression()) {
-        note_minutes("@every");
-    }
-    let catch_up = length_of(cron.catch_up, "--catch-up");
-    let schedule = schedule.catch_up(catch_up).jitter(cron.jitter).attempts(cron.attempts);
+    let schedule = schedule.catch_up(cron.catch_up).jitter(cron.jitter).attempts(cron.attempts);
     Ok(match cron.total_attempts {
         Some(total) => schedule.total_attempts(total),
         None => schedule,
@@ -43,7 +37,8 @@ pub(crate) fn print(cron: &Cron, count: u16) -> Result<End, Failure> {
         note("each run starts up to --jitter after these times");
     }
 
-    for time in coming_times(&schedule, time_zone(cron, &schedule)?).take(count.into()) {
+    let zone = time_zone(cron, &schedule)?;
+    for time in coming_times(&schedule).map_while(|at| local(at, &zone)).take(count.into()) {
         write(format!("{time}\n"));
     }
     Ok(End::Exited(0))
@@ -53,9 +48,13 @@ pub(crate) fn print(cron: &Cron, count: u16) -> Result<End, Failure> {
 pub(super) fn next_run(cron: &Cron, schedule: &Schedule) -> Result<String, Failure> {
     let zone = time_zone(cron, schedule)?;
     let zone_name = zone.iana_name().unwrap_or(cron.zone()).to_owned();
-    let next = coming_times(schedule, zone).next().unwrap_or_else(|| "never".to_owned());
+    let start = coming_times(schedule).next().map(|at| schedule.start_with_jitter(&cron.name, at));
+    let next = start.and_then(|start| local(start, &zone)).unwrap_or_else(|| "never".to_owned());
+    // The jitter of a past time may not have ended yet.
+    let exception =
+        if cron.jitter.is_zero() { "now if one was missed" } else { "earlier if one is pending" };
     let mut line = format!(
-        "{} is scheduled in the time zone {zone_name}; next run: {next}, or now if one was missed",
+        "{} is scheduled in the time zone {zone_name}; next run: {next}, or {exception}",
         cron.name
     );
 
@@ -80,9 +79,14 @@ fn time_zone(cron: &Cron, schedule: &Schedule) -> Result<TimeZone, Failure> {
         .map_err(|error| Failure::new(End::Usage, &error))
 }
 
-fn coming_times(schedule: &Schedule, zone: TimeZone) -> impl Iterator<Item = String> {
+fn coming_times(schedule: &Schedule) -> impl Iterator<Item = SystemTime> {
     #[expect(clippy::disallowed_methods, reason = "schedules follow the wall clock")]
     let now = SystemTime::now();
-    let times = schedule.times_after(now).map_while(|time| Timestamp::try_from(time).ok());
-    times.map(move |time| time.to_zoned_datetime(zone.clone()).strftime(FORMAT).to_string())
+    schedule.times_after(now)
+}
+
+/// Returns `None` for a time beyond the year 9999.
+fn local(time: SystemTime, zone: &TimeZone) -> Option<String> {
+    let time = Timestamp::try_from(time).ok()?.to_zoned_datetime(zone.clone());
+    Some(time.strftime(FORMAT).to_string())
 }

@@ -155,7 +155,7 @@ async fn serve(
 
 async fn open_database(url: &str) -> sqlx::Result<PgPool> {
     // A replica that pauses inside a transaction keeps its row locks, including the one on the
-    // fence. `begin` limits that to 10 s, which would outlast this service's short TTL.
+    // fence. `begin` limits that to 30 s, which would outlast this service's short TTL.
     let options = url
         .parse::<PgConnectOptions>()?
         .options([("idle_in_transaction_session_timeout", TTL.as_millis())]);

@@ -33,13 +33,14 @@ ON CONFLICT (resource) DO UPDATE SET fence = CASE
 END;
 ";
 
-/// Limits the transaction's idle time to the default TTL, unless the session has a stricter limit.
+/// Limits the transaction's idle time, unless the session has a stricter limit. A shorter one would end
+/// healthy transactions that wait for another service.
 ///
 /// The text is constant, because sqlx 0.8 and 0.9 have no common way to execute a formatted string.
 #[cfg(any(feature = "postgres", feature = "sqlx"))]
 pub(super) const LIMIT_IDLE_TIME: &str = "\
-SELECT set_config('idle_in_transaction_session_timeout', '10s', true)
-WHERE current_setting('idle_in_transaction_session_timeout')::interval NOT BETWEEN '1ms' AND '10s'";
+SELECT set_config('idle_in_transaction_session_timeout', '30s', true)
+WHERE current_setting('idle_in_transaction_session_timeout')::interval NOT BETWEEN '1ms' AND '30s'";
 
 /// The advice for a check that is blocked.
 #[cfg(any(feature = "postgres", feature = "sqlx"))]

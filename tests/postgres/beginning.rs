@@ -28,7 +28,7 @@ async fn begin_limits_the_idle_time_of_its_transaction_only() {
     let mut client = server.migrated().await;
     let pool = pool_of_one(&server.url()).await;
 
-    for (session, expected) in [("0", "10s"), ("1h", "10s"), ("9s", "9s")] {
+    for (session, expected) in [("0", "30s"), ("1h", "30s"), ("10s", "10s"), ("29s", "29s")] {
         let set = "SELECT set_config('idle_in_transaction_session_timeout', $1, false)";
         client.execute(set, &[&session]).await.unwrap();
         let transaction = postgres::begin(&mut client, "a", token(1)).await.unwrap();

@@ -23,6 +23,8 @@ mod sqlx_checks;
 mod beginning;
 #[cfg(feature = "sqlx")]
 mod transfer;
+#[cfg(feature = "sqlx")]
+mod payment;
 #[cfg(all(feature = "metrics", feature = "sqlx"))]
 mod web_service;
 

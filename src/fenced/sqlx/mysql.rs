@@ -32,8 +32,8 @@ const READ: &str = "SELECT fence FROM quorumlock_fence WHERE resource = ? FOR UP
 /// that earlier holders committed. Check any further resource before you read.
 ///
 /// **A holder that is paused inside the transaction blocks the next one**, and these servers can only
-/// limit the idle time of a whole session. On MariaDB, run `SET SESSION idle_transaction_timeout = 10`,
-/// in seconds, in the pool's `after_connect`. On MySQL, `SET SESSION wait_timeout = 10` has the same
+/// limit the idle time of a whole session. On MariaDB, run `SET SESSION idle_transaction_timeout = 30`,
+/// in seconds, in the pool's `after_connect`. On MySQL, `SET SESSION wait_timeout = 30` has the same
 /// effect, but also closes connections that are idle outside a transaction, so use a separate pool.
 ///
 /// # Errors

@@ -3,7 +3,7 @@
 use anyhow::Context;
 use futures::future::join_all;
 use quorumlock::{
-    Locker,
+    AllGuard, FencedGuard, LockOptions, Locker, RunError,
     fenced::{
         sql::MIGRATION,
         sqlx::{begin, check},
@@ -11,7 +11,7 @@ use quorumlock::{
 };
 use sqlx::PgPool;
 
-use crate::support::{manual::assert_documented, postgres::Postgres};
+use crate::support::{manual::assert_documented, postgres::Postgres, timing::MS};
 
 include!("page.rs");
 
@@ -35,10 +35,26 @@ async fn opposite_transfers_keep_the_total_and_report_an_overdraft() {
     for (from, to) in [(1, 3), (3, 1)] {
         assert!(transfer(&locker, &pool, from, to, 5).await.is_err(), "account 3 does not exist");
     }
+    server.sql("INSERT INTO accounts VALUES (3, NULL)");
+    for (from, to) in [(1, 3), (3, 1)] {
+        assert!(transfer(&locker, &pool, from, to, 5).await.is_err(), "account 3 has no balance");
+    }
     transfer(&locker, &pool, 1, 2, 0).await.unwrap();
     transfer(&locker, &pool, 1, 1, 5).await.unwrap();
 
     let balances = server.sql("SELECT string_agg(balance::text, ' ' ORDER BY id) FROM accounts");
     assert_eq!(balances, "75 125");
     assert_eq!(server.sql("SELECT count(*) FROM quorumlock_fence"), "2");
+}
+
+#[tokio::test]
+async fn contended_transfer_has_the_error_of_run_and_can_be_spawned() {
+    let pool = PgPool::connect_lazy("postgres://127.0.0.1:1").unwrap();
+    let locker = Locker::open("memory://").await.unwrap();
+    let _held = locker.acquire("account:2").await.unwrap();
+
+    let locker = locker.with_options(LockOptions::new().wait_timeout(MS(1)));
+    let task = tokio::spawn(async move { transfer(&locker, &pool, 1, 2, 5).await });
+    let error = task.await.unwrap().unwrap_err();
+    assert!(error.downcast_ref().is_some_and(RunError::is_contended), "{error:?}");
 }

@@ -87,3 +87,26 @@ async fn transfer_with_a_fractional_balance_changes_nothing() {
 fn example_rejects_the_paused_holder() -> Result<(), Box<dyn Error>> {
     example::main()
 }
+
+#[tokio::test]
+async fn transfer_of_an_amount_that_lua_rounds_does_not_overdraw() {
+    let server = Server::start();
+    let redis = FenceConnection::new(&server.url()).unwrap().timeout(LIMIT);
+    let script = FencedScript::new(include_str!("transfer_rustdoc.rs").split('"').nth(1).unwrap());
+    let keys = ["{ledger}:7", "{ledger}:9"];
+
+    let inexact = 1_i64 << 53;
+    for (balance, amount, left) in [
+        (inexact, inexact + 1, inexact),
+        (inexact - 2, inexact - 1, inexact - 2),
+        (inexact + 1, inexact - 1, 2),
+        (100, -1, 100),
+    ] {
+        server.set_raw(keys[0], &balance.to_string(), None);
+        server.set_raw(keys[1], "0", None);
+        let amount = amount.to_string();
+        let token = FencingToken::new(1);
+        Fence::of("ledger").run(&redis, &script, &keys, &[amount.as_bytes()], token).await.ok();
+        assert_eq!(server.get(keys[0]).unwrap(), left.to_string(), "{amount} of {balance}");
+    }
+}

@@ -4,10 +4,12 @@ async fn transfer(redis: &FenceConnection, token: FencingToken) -> Result<bool, 
         "if redis.call('EXISTS', KEYS[1], KEYS[2]) < 2 then
              return redis.error_reply('no such account')
          end
-         if tonumber(ARGV[1]) < 0 then return redis.error_reply('negative amount') end
+         -- Lua cannot compare larger numbers exactly.
+         local amount = tonumber(ARGV[1])
+         if amount < 0 or amount >= 2^53 then return redis.error_reply('invalid amount') end
          -- Unlike GET, this fails for a balance that is not an integer.
          local balance = redis.call('INCRBY', KEYS[1], 0)
-         if balance < tonumber(ARGV[1]) then return 0 end
+         if balance < amount then return 0 end
          redis.call('INCRBY', KEYS[2], ARGV[1])
          redis.call('DECRBY', KEYS[1], ARGV[1])
          return 1",

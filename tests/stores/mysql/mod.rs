@@ -123,7 +123,7 @@ async fn stale_tokens_are_rejected() {
 async fn documented_timeout_ends_the_transaction_of_a_paused_holder() {
     let limit = if is_mariadb() { "idle_transaction_timeout" } else { "wait_timeout" };
     let docs = include_str!("../../../src/fenced/sqlx/mysql.rs");
-    assert!(docs.contains(&format!("`SET SESSION {limit} = 10`")));
+    assert!(docs.contains(&format!("`SET SESSION {limit} = 30`")));
 
     let server = MySql::start();
     server.sql(MIGRATION);

@@ -149,12 +149,21 @@ fn prompt_accepts_any_spelling_of_yes_and_reports_a_refusal() {
 }
 
 #[test]
-fn ctrl_c_reaches_the_command_despite_a_drain_and_so_records_no_success() {
-    let fleet = used_fleet(1);
-    let mut terminal = Terminal::open(&fleet);
-    let script = "trap 'exit 0' INT; echo started; while :; do sleep 0.1; done";
-    fs::write(terminal.folder.path().join("job"), script).unwrap();
-    terminal.press("\"$Q\" cron --drain 1h job '* * * * * *' sh job\n", "started");
-    terminal.press("\x03", "status=130>");
-    assert!(terminal.screen().contains("may not have finished"), "{}", terminal.screen());
+fn drained_run_counts_unless_its_whole_group_is_signalled() {
+    let script = "trap 'exit 0' INT TERM; echo started; until [ -e done ]; do sleep 0.1; done";
+    let cron = "\"$Q\" cron --drain 1h job '* * * * * *' sh job";
+    for (start, stop, counts) in [
+        ("\n", "\x03", false),
+        (" &\n", "kill %1; wait %1\n", false),
+        (" &\n", "kill $!; touch done; wait %1\n", true),
+    ] {
+        let fleet = used_fleet(1);
+        let mut terminal = Terminal::open(&fleet);
+        fs::write(terminal.folder.path().join("job"), script).unwrap();
+        terminal.press(&format!("{cron}{start}"), "started");
+        terminal.press(stop, if stop == "\x03" { "status=130>" } else { "status=143>" });
+
+        let is_recorded = fleet[0].keys().iter().any(|key| key.contains(":done:"));
+        assert_eq!(is_recorded, counts, "{}", terminal.screen());
+    }
 }

@@ -190,3 +190,12 @@ fn first_word_of_the_command_is_not_taken_for_a_missing_name() {
     let valid = r#""$Q" run -- -x echo a; "$Q" run x echo -- b; "$Q" run -c 'echo c' -- x"#;
     assert_eq!(text(&bash(&fleet, valid).stdout), "a\n-- b\nc\n");
 }
+
+#[test]
+fn binary_for_another_machine_is_not_run_as_a_script() {
+    let fleet = used_fleet(1);
+    let script = r#"cp /bin/sh other; printf '\377\177' | dd of=other bs=1 seek=18 conv=notrunc
+        "$Q" run x ./other"#;
+    let output = bash(&fleet, script);
+    assert_eq!(output.status.code(), Some(126), "{output:?}");
+}

@@ -296,21 +296,35 @@ fn another_machine_finishes_a_stopped_run() {
     other.wait_for_starts(1);
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn signal_to_all_processes_of_a_draining_run_records_no_success() {
     let fleet = used_fleet(1);
-    let script = format!("echo $PPID >watcher; {WORKER}");
-    let mut held = start(&fleet, &[CRON, &["--drain=1h"]].concat(), "", &script);
+    let mut held = start(&fleet, &[CRON, &["--drain=1h"]].concat(), "", WORKER);
     held.wait_for_starts(1);
-    let watcher = fs::read_to_string(held.folder.path().join("watcher")).unwrap();
+    let main = held.quorumlock.id();
+    let children = fs::read_to_string(format!("/proc/{main}/task/{main}/children")).unwrap();
 
     // The order of systemd's default `KillMode`.
-    let command = read_pids(held.folder.path())[0];
-    for process in [held.quorumlock.id(), watcher.trim().parse().unwrap(), command] {
-        signal(process, Signal::TERM);
+    signal(main, Signal::TERM);
+    for child in children.split_whitespace() {
+        signal(child.parse().unwrap(), Signal::TERM);
     }
+    signal(read_pids(held.folder.path())[0], Signal::TERM);
     assert_eq!(held.exit_code(), 143);
     assert!(held.log().contains("stopped") && !has_completion_record(&fleet), "{}", held.log());
+}
+
+#[test]
+fn sigterm_that_ends_a_background_process_fails_the_command() {
+    let fleet = used_fleet(1);
+    let args = ["run", "--ttl=60s", "--max-ttl=60s", "job"];
+    let mut held = start(&fleet, &args, "", "sleep 60 & echo $$ >pids");
+    held.wait_for_starts(1);
+    let command = read_pids(held.folder.path())[0];
+    eventually("the exit", LIMIT, || process_state(command).is_none());
+    signal(held.quorumlock.id(), Signal::TERM);
+    assert_eq!(held.exit_code(), 70);
 }
 
 #[test]

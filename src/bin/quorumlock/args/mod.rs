@@ -124,4 +124,7 @@ pub(crate) enum Action {
     /// Execute the command so that it dies with its parent (used internally by watch)
     #[command(hide = true)]
     Exec(Exec),
+    /// Echo the input until a signal arrives (used internally by cron --drain)
+    #[command(hide = true)]
+    Witness,
 }

@@ -193,7 +193,7 @@ pub(crate) struct Cron {
     /// SIGTERM, SIGINT, SIGHUP and SIGQUIT are then not forwarded, and no new run starts. After TIME
     /// or a second signal, the command is terminated, and the run counts as failed even if it exits
     /// with status 0. Signals that reach the command directly bypass the drain, as with Ctrl-C on a
-    /// terminal or systemd's default KillMode, so signal only the main quorumlock process.
+    /// terminal or systemd's default KillMode.
     ///
     /// Without this option, the signal is forwarded immediately, and quorumlock waits for the command.
     /// A run whose command has received SIGTERM or SIGINT counts as failed, even with status 0.

@@ -29,8 +29,6 @@ pub(crate) struct Job {
     has_started: bool,
     is_lost: bool,
     was_watcher_killed: bool,
-    /// Whether SIGTERM or SIGINT has reached the watcher, and so probably the command.
-    was_watcher_signalled: bool,
     /// Whether a signal must end this process even if the command outlives it and then loses the lock.
     is_stopping: bool,
     drain: Option<Drain>,
@@ -102,7 +100,6 @@ impl Job {
             has_started: false,
             is_lost: false,
             was_watcher_killed: false,
-            was_watcher_signalled: false,
             is_stopping: false,
             drain: None,
             end: None,
@@ -119,14 +116,10 @@ impl Job {
         self.drain == Some(Drain::Over)
     }
 
-    /// Returns the signal that has told the command to stop, if it has then exited with status 0. That
-    /// status does not prove that the command has finished its work.
+    /// Returns the SIGTERM or SIGINT that this process has received, if the command has exited with
+    /// status 0. That status then does not prove that the command has finished its work.
     pub(crate) fn interruption(&self, signals: &mut Signals) -> Option<Signal> {
-        let stop = signals.stop()?;
-        let has_reached_command =
-            self.drain.is_none() || stop.is_from_terminal || self.was_watcher_signalled;
-        let has_exited_cleanly = matches!(self.end, Some(End::Exited(0) | End::Abandoned));
-        (has_reached_command && has_exited_cleanly).then_some(stop.signal)
+        signals.stop().filter(|_| matches!(self.end, Some(End::Exited(0) | End::Abandoned)))
     }
 
     /// Returns the message for the outcome [`End::Lost`].
@@ -168,7 +161,6 @@ impl Job {
                 biased;
                 report = self.watched.receive() => match report {
                     Some(Report::Started) => self.has_started = true,
-                    Some(Report::Signalled) => self.was_watcher_signalled = true,
                     Some(Report::Note(text)) => note(&text),
                     Some(Report::Ended(end)) => self.end = Some(end),
                     // The watcher has exited.

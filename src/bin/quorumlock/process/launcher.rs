@@ -13,9 +13,7 @@ use std::{
     process::{self, Child, Command},
 };
 
-use rustix::io::Errno;
-
-use super::program::{check_program, explain_failed_start, own_command};
+use super::program::{check_program, explain_failed_start, is_foreign_binary, own_command};
 use crate::{args::Exec, exit::End, output::failure::Failure};
 
 pub(super) fn spawn(program: &OsStr, arguments: &[OsString], stdin: &OwnedFd) -> io::Result<Child> {
@@ -34,15 +32,14 @@ pub(crate) fn exec(Exec { parent, program, arguments }: &Exec) -> Failure {
         return Failure::silent(End::Lost);
     }
 
-    let mut error = Command::new(program).args(arguments).exec();
-    // Not every C library leaves an executable file without a shebang to the shell.
-    if Errno::from_io_error(&error) == Some(Errno::NOEXEC) {
-        error = Command::new("/bin/sh")
-            .args(["-c", r#"exec "$@""#, "sh"])
-            .arg(program)
-            .args(arguments)
-            .exec();
+    // `exec` hands a file that the kernel refuses to the shell as a script. That suits a script without
+    // a shebang, but only the shell's own `exec` explains a binary for another machine.
+    let mut command = Command::new(program);
+    if is_foreign_binary(program) {
+        command = Command::new("/bin/sh");
+        command.args(["-c", r#"exec "$@""#, "sh"]).arg(program);
     }
+    let error = command.args(arguments).exec();
     let is_missing = error.kind() == ErrorKind::NotFound;
     Failure::new(End::NotStarted { is_missing }, &explain_failed_start(program, &error))
 }

@@ -13,6 +13,7 @@ mod trouble;
 mod job;
 mod program;
 mod launcher;
+mod witness;
 
 pub(crate) use self::{
     job::{Exports, Job},
@@ -21,4 +22,5 @@ pub(crate) use self::{
     signals::{Signals, exit_by_interrupt, not_ignored},
     tree::is_ancestor,
     watcher::watch,
+    witness::{Witness, witness},
 };

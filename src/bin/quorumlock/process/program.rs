@@ -34,7 +34,16 @@ pub(crate) fn check_command(command: &[OsString]) -> Result<(), Failure> {
 /// Fails if `program` or its interpreter cannot be executed. The system would report a script whose
 /// interpreter is missing as missing itself.
 pub(super) fn check_program(program: &OsStr) -> io::Result<()> {
-    search(program, MAX_DEPTH)
+    search(program, MAX_DEPTH).map(drop)
+}
+
+/// Whether `program` is a binary with another format or architecture than this one.
+pub(super) fn is_foreign_binary(program: &OsStr) -> bool {
+    // The magic number, the word size, the byte order and the machine of an ELF file.
+    let kind = |head: &[u8]| Some([head.get(..6)?, head.get(18..20)?].concat());
+    let head = search(program, MAX_DEPTH).unwrap_or_default();
+    let own_kind = kind(&head_of(Path::new("/proc/self/exe")));
+    head.contains(&0) && !head.starts_with(b"#!") && own_kind.is_some() && kind(&head) != own_kind
 }
 
 /// Returns a command that runs a subcommand of this executable. On Linux, it works even if an upgrade
@@ -57,24 +66,26 @@ pub(super) fn explain_failed_start(program: &OsStr, error: &io::Error) -> String
     format!("{program:.1000}: {error}{advice}")
 }
 
-/// Like `execvp`, skips the entries of `PATH` that cannot be executed.
-fn search(program: &OsStr, depth: u8) -> io::Result<()> {
+/// Returns the first bytes of `program`. Like `execvp`, skips the entries of `PATH` that cannot be executed.
+fn search(program: &OsStr, depth: u8) -> io::Result<Vec<u8>> {
     if program.as_bytes().contains(&b'/') {
         return check_file(Path::new(program), depth);
     }
 
     // The default search path depends on the C library.
-    let Some(path) = env::var_os("PATH") else { return Ok(()) };
+    let Some(path) = env::var_os("PATH") else { return Ok(Vec::new()) };
     let files = env::split_paths(&path).map(|folder| folder.join(program));
     let mut first_error = None;
     for file in files.filter(|file| !program.is_empty() && file.exists()) {
-        let Err(error) = check_file(&file, depth) else { return Ok(()) };
-        first_error.get_or_insert(error);
+        match check_file(&file, depth) {
+            Ok(head) => return Ok(head),
+            Err(error) => first_error.get_or_insert(error),
+        };
     }
     Err(first_error.unwrap_or_else(not_found))
 }
 
-fn check_file(file: &Path, depth: u8) -> io::Result<()> {
+fn check_file(file: &Path, depth: u8) -> io::Result<Vec<u8>> {
     let metadata = file
         .metadata()
         .map_err(|error| if error.kind() == ErrorKind::NotFound { not_found() } else { error })?;
@@ -85,10 +96,16 @@ fn check_file(file: &Path, depth: u8) -> io::Result<()> {
     access(file, Access::EXEC_OK)
         .map_err(|error| io::Error::other(format!("not executable: {error}")))?;
 
+    let head = head_of(file);
+    check_interpreter(&head, depth)?;
+    Ok(head)
+}
+
+fn head_of(file: &Path) -> Vec<u8> {
     let mut head = Vec::new();
     // A binary need not be readable.
     File::open(file).and_then(|file| file.take(MAX_SHEBANG).read_to_end(&mut head)).ok();
-    check_interpreter(&head, depth)
+    head
 }
 
 /// Checks the interpreter of a script that starts with `head`. Any other file passes.

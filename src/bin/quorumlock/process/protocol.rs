@@ -40,8 +40,6 @@ pub(super) enum Request {
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) enum Report {
     Started,
-    /// SIGTERM or SIGINT has reached the watcher, as when a whole group or service is signalled.
-    Signalled,
     /// A line for stderr. Writing it could block the watcher past a deadline.
     Note(String),
     Ended(End),

@@ -150,7 +150,7 @@ fn parent_group() -> Option<Pid> {
 }
 
 fn members(origin: &Process, daemons: Daemons) -> Vec<Process> {
-    let mut all = tree::descendants(|_| true);
+    let mut all = tree::descendants(origin, |_| true);
     if daemons == Daemons::Spared {
         all.retain(|process| process.session == origin.session);
     }

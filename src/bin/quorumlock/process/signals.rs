@@ -1,11 +1,6 @@
 //! Receives the signals that are forwarded to the command, and reaps orphans.
 
-use std::{
-    collections::VecDeque,
-    fs, io, mem,
-    os::unix::net,
-    sync::{Arc, atomic::AtomicBool},
-};
+use std::{collections::VecDeque, fs, io, mem, os::unix::net};
 
 use rustix::process::{Signal, WaitOptions, getpid, wait};
 use signal_hook::{
@@ -53,7 +48,7 @@ pub(crate) struct Signals {
     delivery: SignalDelivery<UnixStream, WithRawSiginfo>,
     queue: VecDeque<Received>,
     ending: Option<Signal>,
-    stop: Option<Received>,
+    stop: Option<Signal>,
 }
 
 impl Signals {
@@ -96,7 +91,7 @@ impl Signals {
     }
 
     /// The latest SIGTERM or SIGINT received.
-    pub(super) fn stop(&mut self) -> Option<Received> {
+    pub(super) fn stop(&mut self) -> Option<Signal> {
         self.collect();
         self.stop
     }
@@ -116,7 +111,7 @@ impl Signals {
             self.ending = Some(received.signal);
         }
         if STOP_SIGNALS.contains(&received.signal) {
-            self.stop = Some(received);
+            self.stop = Some(received.signal);
         }
     }
 
@@ -152,15 +147,6 @@ pub(super) fn survive_group_signals() -> io::Result<Option<unix::Signal>> {
         drop(handle(signal)?);
     }
     not_ignored([Signal::TSTP]).next().map(handle).transpose()
-}
-
-/// Returns a flag that SIGTERM and SIGINT set. Unlike a receiver, it has no delay.
-pub(super) fn stop_flag() -> io::Result<Arc<AtomicBool>> {
-    let flag = Arc::default();
-    for signal in not_ignored(STOP_SIGNALS) {
-        signal_hook::flag::register(signal.as_raw(), Arc::clone(&flag))?;
-    }
-    Ok(flag)
 }
 
 fn forwarded() -> impl Iterator<Item = Signal> {

@@ -39,12 +39,20 @@ impl Process {
 
     /// Describes a child of `parent` that `/proc` hides, as `hidepid` does with any process that is not
     /// dumpable. It counts as newer than all others.
-    fn hidden(id: i32, parent: i32) -> Option<Self> {
-        let pid = Pid::from_raw(id)?;
-        let group = getpgid(Some(pid)).ok()?.as_raw_nonzero().get();
-        let session = getsid(Some(pid)).ok()?.as_raw_nonzero().get();
-        let started = u64::MAX;
-        Some(Self { id, parent, group, session, has_terminal: false, is_stopped: false, started })
+    fn hidden(id: i32, parent: i32, origin: &Self) -> Option<Self> {
+        let pid = Some(Pid::from_raw(id)?);
+        // rustix cannot return an ID outside this namespace, which the process may have inherited.
+        let group = if origin.group == 0 { None } else { Some(getpgid(pid).ok()?) };
+        let session = if origin.session == 0 { None } else { Some(getsid(pid).ok()?) };
+        Some(Self {
+            id,
+            parent,
+            group: Pid::as_raw(group),
+            session: Pid::as_raw(session),
+            has_terminal: false,
+            is_stopped: false,
+            started: u64::MAX,
+        })
     }
 
     /// Returns the IDs of the children, including hidden ones. Those of a hidden process are unknown.
@@ -92,8 +100,12 @@ pub(super) fn adopt_orphans() {
 
 /// Lists the selected children of this process and their descendants, including zombies. Parents come first.
 ///
-/// The hidden children of a hidden process appear only once they are orphans.
-pub(super) fn descendants(is_selected: impl Fn(&Process) -> bool) -> Vec<Process> {
+/// `origin` is the watcher when it started. The hidden children of a hidden process appear only once
+/// they are orphans.
+pub(super) fn descendants(
+    origin: &Process,
+    is_selected: impl Fn(&Process) -> bool,
+) -> Vec<Process> {
     let Some(current) = Process::current() else { return Vec::new() };
 
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
@@ -103,23 +115,27 @@ pub(super) fn descendants(is_selected: impl Fn(&Process) -> bool) -> Vec<Process
         children.entry(process.parent).or_default().push(process);
     }
 
-    let mut pending = take_children(&current, &mut children);
+    let mut pending = take_children(&current, origin, &mut children);
     pending.retain(is_selected);
     let mut found = Vec::new();
     while let Some(process) = pending.pop() {
-        pending.extend(take_children(&process, &mut children));
+        pending.extend(take_children(&process, origin, &mut children));
         found.push(process);
     }
     found
 }
 
 /// Removes the children of `parent` from the `visible` processes, and adds the hidden ones.
-fn take_children(parent: &Process, visible: &mut BTreeMap<i32, Vec<Process>>) -> Vec<Process> {
+fn take_children(
+    parent: &Process,
+    origin: &Process,
+    visible: &mut BTreeMap<i32, Vec<Process>>,
+) -> Vec<Process> {
     let mut children = visible.remove(&parent.id).unwrap_or_default();
     let known: BTreeSet<i32> = children.iter().map(|child| child.id).collect();
     for id in parent.child_ids().into_iter().filter(|id| !known.contains(id)) {
         // The child may also have started after the scan.
-        children.extend(Process::read(id).or_else(|| Process::hidden(id, parent.id)));
+        children.extend(Process::read(id).or_else(|| Process::hidden(id, parent.id, origin)));
     }
     children
 }

@@ -10,7 +10,6 @@ use std::{
     ops::ControlFlow,
     os::{fd::OwnedFd, unix::process::ExitStatusExt},
     process::ExitStatus,
-    sync::atomic::Ordering,
     thread,
     time::Duration,
 };
@@ -71,7 +70,6 @@ enum Recipients {
 /// Runs the command, and reports its outcome to the parent.
 pub(crate) async fn watch(arguments: Watch) -> io::Result<End> {
     let mut ctrl_z = signals::survive_group_signals()?;
-    let was_signalled = signals::stop_flag()?;
     let mut child_exits = unix::signal(SignalKind::child())?;
     // This process's stdin is a socket, over which the parent passes the command's stdin.
     let (channel, stdin) = Channel::to_parent()?;
@@ -108,9 +106,6 @@ pub(crate) async fn watch(arguments: Watch) -> io::Result<End> {
         }
     }
 
-    if was_signalled.load(Ordering::SeqCst) {
-        watcher.channel.send(&Report::Signalled);
-    }
     // `end` is unset if the lock was too close to expiry to start the command.
     watcher.channel.send(&Report::Ended(watcher.end.unwrap_or(End::Lost)));
     Ok(End::Exited(0))
@@ -170,7 +165,10 @@ impl Watcher {
             Request::Lost => self.limits.stop(clock::now()),
             Request::Forward { signal, is_from_terminal } => {
                 let Some(signal) = Signal::from_named_raw(signal) else { return };
-                self.is_cancelled |= signal == Signal::TERM;
+                if signal == Signal::TERM {
+                    self.fail_if_abandoned();
+                    self.is_cancelled = true;
+                }
                 self.forward(Received { signal, is_from_terminal });
             }
         }
@@ -249,11 +247,9 @@ impl Watcher {
     fn terminate(&mut self, now: Duration) {
         self.is_terminating = true;
         match self.end {
-            Some(end) => {
+            Some(_) => {
                 self.channel.send(&Report::Note(BACKGROUND.to_owned()));
-                if end == End::Exited(0) && !self.is_cancelled {
-                    self.end = Some(End::Abandoned);
-                }
+                self.fail_if_abandoned();
             }
             None if now >= self.hold_until => self.end = Some(End::MaxHold),
             None => self.end = Some(End::Lost),
@@ -264,6 +260,13 @@ impl Watcher {
         self.scope.signal(Signal::TERM, self.daemons);
         // A stopped process cannot handle SIGTERM until it is resumed.
         self.scope.signal(Signal::CONT, self.daemons);
+    }
+
+    /// Fails a command that has succeeded on its own, because its remaining processes get SIGTERM.
+    fn fail_if_abandoned(&mut self) {
+        if self.end == Some(End::Exited(0)) && !self.is_cancelled {
+            self.end = Some(End::Abandoned);
+        }
     }
 
     fn kill(&mut self) {

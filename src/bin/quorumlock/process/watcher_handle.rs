@@ -75,7 +75,7 @@ impl Watched {
         loop {
             reap_orphans();
             // Older children, such as the daemons of earlier runs, are not part of this command.
-            let orphans = tree::descendants(|child| !child.is_older_than(watcher));
+            let orphans = tree::descendants(watcher, |child| !child.is_older_than(watcher));
             if orphans.is_empty() {
                 return;
             }

@@ -14,7 +14,7 @@ use crate::{
     args::{Cron, Task},
     exit::End,
     output::failure::{Failure, note},
-    process::{Exports, Job, Signals, check_command},
+    process::{Exports, Job, Signals, Witness, check_command},
     run::wait::Wait,
     settings::servers::Fleet,
 };
@@ -45,7 +45,14 @@ pub(crate) async fn cron(fleet: &Fleet, cron: Cron) -> Result<End, Failure> {
     let wait = Wait::up_to(Duration::MAX);
     let mut session = Session::open(fleet, &task, 0, wait)?;
     note(&next_run);
-    let state = Mutex::new(State { signals: &mut session.signals, job: None });
+    let witness = cron.drain.map(|_| Witness::start()).transpose();
+    let witness = witness.map_err(|error| {
+        Failure::new(
+            End::NotStarted { is_missing: false },
+            &format!("cannot start the process for --drain: {error}"),
+        )
+    })?;
+    let state = Mutex::new(State { signals: &mut session.signals, job: None, witness });
     let runner = Runner {
         task: &task,
         locker: &session.locker,
@@ -83,6 +90,8 @@ struct State<'a> {
     signals: &'a mut Signals,
     /// The running command. It is stored here because a lost lock cancels `run`.
     job: Option<Job>,
+    /// Exists with `--drain`, which withholds signals from the command.
+    witness: Option<Witness>,
 }
 
 impl Runner<'_> {
@@ -118,7 +127,7 @@ impl Runner<'_> {
     async fn run(&self, lock: &FencedGuard, at: SystemTime) -> Result<(), FailedRun> {
         // Notify `between_runs` to unlock `self.state`, which it holds while no command runs.
         self.due.notify_one();
-        let State { signals, job: slot } = &mut *self.state.lock().await;
+        let State { signals, job: slot, witness } = &mut *self.state.lock().await;
 
         let at = at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
         // The job is stored in the shared state, because a lost lock cancels this future while the
@@ -131,9 +140,17 @@ impl Runner<'_> {
         let job = slot.take();
 
         if let Some(signal) = job.as_ref().and_then(|job| job.interruption(signals)) {
-            let signal = signal.as_raw();
-            let cause = format!("the command received signal {signal}, and may not have finished");
-            return Err(FailedRun { cause, is_final: false });
+            let was_withheld = match witness {
+                Some(witness) => witness.is_alive().await,
+                None => false,
+            };
+            if !was_withheld {
+                let cause = format!(
+                    "the command may not have finished, because of signal {}",
+                    signal.as_raw()
+                );
+                return Err(FailedRun { cause, is_final: false });
+            }
         }
         if end == End::Exited(0) {
             return Ok(());
@@ -167,7 +184,7 @@ impl Runner<'_> {
     /// Terminates cancelled runs. Resolves after a signal, once no command is running.
     async fn between_runs(&self) -> End {
         loop {
-            let State { signals, job: slot } = &mut *self.state.lock().await;
+            let State { signals, job: slot, .. } = &mut *self.state.lock().await;
             if let Some(mut cancelled) = slot.take() {
                 cancelled.ended(None, signals).await;
             }

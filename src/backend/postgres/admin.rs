@@ -25,6 +25,8 @@ use crate::{
     },
 };
 
+const SILENT_SERVER: &str = "check the server and its address; behind a pooler such as PgBouncer, \
+    the pool may be full, so set pool_mode=transaction or enlarge it";
 const PAGE_SIZE: usize = 1_000;
 const HOLDER_COLUMNS: &str = "owner, encode(identity, 'hex'), remaining_ms, waiters";
 /// Identifies the transactions that delay cleanup, but whose start is hidden because they belong to another role.
@@ -226,6 +228,9 @@ impl Session {
         let sql = format!("SELECT {UNIX_MS} || ' ' || current_setting('server_version')");
         let server = match self.pool.call(Call::new(sql)).await {
             Ok(reply) => reply,
+            Err(failure @ NodeFailure::Timeout { .. }) => {
+                return Diagnosis::unreachable(address, &format!("{failure}; {SILENT_SERVER}"));
+            }
             Err(failure) => return Diagnosis::unreachable(address, &failure),
         };
 

@@ -22,8 +22,10 @@ use super::{
 };
 use crate::{backend::certificate_advice::advise_ca, runtime::race::Progress};
 
-const READ_ONLY: &str = "database does not allow writes; use the primary's address, or turn off \
+pub(super) const READ_ONLY: &str = "database does not allow writes; use the primary's address, or turn off \
     default_transaction_read_only";
+const NEEDS_RUSTLS: &str = "the server offers TLS, which this program cannot use; enable quorumlock's \
+    `rustls` feature, or add sslmode=disable to send the password and all data unencrypted";
 
 pub(super) struct Opened {
     pub(super) connection: Connection,
@@ -50,6 +52,9 @@ pub(super) async fn open(
     let handshake = || Observed { inner: tls.handshake(), has_started: Arc::clone(&has_started) };
     let (client, mut connection) = match config.connect(handshake()).await {
         Ok(opened) => opened,
+        Err(_) if !cfg!(feature = "rustls") && has_started.load(Ordering::Relaxed) => {
+            return Err(Refusal { cause: NEEDS_RUSTLS.to_owned(), progress: Progress::Rejected });
+        }
         Err(first) if can_fall_back(&config, &first) && has_started.load(Ordering::Relaxed) => {
             config.ssl_mode(SslMode::Disable);
             let opened = config.connect(handshake()).await.map_err(|second| Refusal {
@@ -75,8 +80,9 @@ pub(super) async fn open(
 
 /// Returns whether the session is read-only. Fails on a standby. Polling `connection` performs the client's I/O.
 async fn check_read_only(client: &Client, connection: impl Future) -> Result<bool, Refusal> {
-    // The comment makes Pgpool-II send the query to the primary, whatever its lists of functions say.
-    let query = "/*NO LOAD BALANCE*/ SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::bool";
+    // Pgpool-II sends a query of several statements to the primary, whatever its settings say.
+    let query = "SET LOCAL lock_timeout = 1000; \
+        SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::bool";
     let unavailable =
         |cause: &str| Refusal { cause: cause.to_owned(), progress: Progress::Accepted };
     let response = tokio::select! {

@@ -26,7 +26,7 @@ impl LockerBuilder {
     ///
     /// This replaces [`urls`](Self::urls) and [`credentials`](Self::credentials).
     /// [`connect`](Self::connect) fails if the pool has a parameter that this crate does not know.
-    /// Without the `rustls` feature, it also fails unless the pool has `sslmode=disable` or a socket.
+    /// Without the `rustls` feature, it also fails if the server offers TLS, unless the pool has `sslmode=disable`.
     ///
     /// # Examples
     ///
@@ -37,12 +37,8 @@ impl LockerBuilder {
     /// # }
     /// ```
     #[cfg_attr(docsrs, doc(cfg(all(feature = "postgres", feature = "sqlx"))))]
-    pub fn settings_of(mut self, pool: &PgPool) -> Self {
+    pub fn settings_of(self, pool: &PgPool) -> Self {
         let options = pool.connect_options();
-        let is_plaintext =
-            matches!(options.get_ssl_mode(), PgSslMode::Disable) || host(&options).starts_with('/');
-        self.weakens_tls = !is_plaintext && !cfg!(feature = "rustls");
-
         let first = destination(&options);
         let user = keyword("user", options.get_username());
         let session = keyword("options", options.get_options().unwrap_or_default());

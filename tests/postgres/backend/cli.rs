@@ -2,6 +2,7 @@
 
 use std::process::Stdio;
 
+use quorumlock::fenced::postgres::tokio_postgres::{self, NoTls};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
@@ -9,6 +10,7 @@ use tokio::{
 };
 
 use super::*;
+use crate::support::postgres::pgbouncer::PgBouncer;
 
 #[tokio::test]
 #[ignore = "slow"]
@@ -77,4 +79,52 @@ async fn status_fails_until_the_printed_schema_is_installed() {
     server.sql("GRANT USAGE ON SCHEMA quorumlock TO reader");
     server.sql("GRANT SELECT ON ALL TABLES IN SCHEMA quorumlock TO reader");
     assert_eq!(run(&["status"]).await.0, 0);
+}
+
+/// Returns the exit status and the output of the CLI.
+async fn inspect(url: &str, subcommand: &str) -> (i32, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlock"));
+    let output = command.env("QUORUMLOCK_NODES", url).arg(subcommand).output().await.unwrap();
+    (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
+}
+
+#[tokio::test]
+async fn status_and_doctor_agree_on_a_read_only_database() {
+    let server = Postgres::with_settings(&["fsync=on"]);
+    let _guard = connect(server.port()).await.acquire("backup").await.unwrap();
+    let url = server.tcp_url();
+
+    // A role that only monitors says nothing about the other clients.
+    let own_setting = format!("{url}?options=-cdefault_transaction_read_only%3Don");
+    assert_eq!(inspect(&own_setting, "status").await.0, 0);
+
+    server.sql("ALTER DATABASE postgres SET default_transaction_read_only = on");
+    builder(&url).connect_timeout(SECOND).connect().await.unwrap_err();
+    for (subcommand, expected) in [("status", 69), ("doctor", 1)] {
+        let (status, output) = inspect(&url, subcommand).await;
+        assert_eq!(status, expected, "{output}");
+        assert!(output.contains("default_transaction_read_only") && !output.contains("voting"));
+    }
+    assert!(inspect(&url, "who").await.1.contains("backup"));
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn documented_alias_serves_more_clients_than_a_session_pool_which_doctor_explains() {
+    let server = Postgres::start();
+    let page = include_str!("../../../docs/backends/postgres.md");
+    let documented = page.split_once("`locks = host=db dbname=app").unwrap().1.split('`').next();
+    let pooler = PgBouncer::with_session_pools(&server, documented.unwrap());
+    let clients = join_all([(); 3].map(|()| connect(pooler.port()))).await;
+    for client in &clients {
+        client.acquire("a").await.unwrap().release().await.unwrap();
+    }
+
+    let pooler = PgBouncer::with_session_pools(&server, "");
+    let (session, connection) = tokio_postgres::connect(&pooler.url(), NoTls).await.unwrap();
+    tokio::spawn(connection);
+    session.simple_query("SELECT 1").await.unwrap();
+    let (status, advice) = inspect(&pooler.url(), "doctor").await;
+    assert!(status == 1 && advice.contains("pool may be full"), "{advice}");
+    assert!(!advice.contains("credentials"), "{advice}");
 }

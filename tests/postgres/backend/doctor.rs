@@ -152,7 +152,7 @@ async fn dropped_tables_are_reported_with_a_remedy_that_works() {
     }
 }
 
-/// Pgpool-II sends a plain `SHOW` to any server, but a query with this comment to the primary.
+/// Pgpool-II sends a single statement to any server, but a query of several to the primary.
 #[tokio::test]
 async fn writability_is_checked_with_a_query_for_the_primary() {
     let server = Postgres::with_settings(&["log_statement=all", "logging_collector=on"]);
@@ -160,5 +160,5 @@ async fn writability_is_checked_with_a_query_for_the_primary() {
     let log = || server.sql("SELECT pg_read_file(pg_current_logfile())");
     eventually("the log", || log().contains("quorumlock.probe")).await;
     assert!(!log().contains("SHOW transaction_read_only"));
-    assert!(log().contains("statement: /*NO LOAD BALANCE*/ SELECT pg_is_in_recovery()"));
+    assert!(log().contains("statement: SET LOCAL lock_timeout = 1000; SELECT pg_is_in_recovery()"));
 }

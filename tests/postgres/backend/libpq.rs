@@ -318,3 +318,33 @@ async fn command_accepts_each_form_from_each_source() {
         assert_eq!(error.contains("whitespace"), is_named, "{error}");
     }
 }
+
+#[tokio::test]
+async fn require_verifies_against_the_default_root_file_and_no_verify_does_not() {
+    let (server, leaf, other) = (Postgres::start(), Subject::new("localhost"), Subject::new("x"));
+    let (own, other) = (leaf.signed_by(&leaf).pem(), other.signed_by(&other).pem());
+    serve(&server, &leaf, &own, "", "hostssl all all all trust");
+    let directory = tempfile::tempdir().unwrap();
+    let roots = directory.path().join(".postgresql/root.crt");
+    std::fs::create_dir(roots.parent().unwrap()).unwrap();
+    let home = ("HOME", directory.path().to_str().unwrap());
+    let missing = ("PGSSLROOTCERT", "missing");
+    let named = ("PGSSLROOTCERT", roots.to_str().unwrap());
+
+    for (content, parameters, variables, refusal) in [
+        (&*own, "sslmode=require host=other.test", &[home][..], None),
+        (&other, "sslmode=require", &[home], Some("certificate")),
+        (&other, "", &[home, ("PGSSLMODE", "require")], Some("certificate")),
+        ("junk", "sslmode=require", &[home], Some("CA bundle")),
+        (&other, "sslmode=require", &[home, missing], None),
+        (&other, "sslmode=no-verify", &[home], None),
+        (&other, "sslmode=no-verify ssl=true", &[named], None),
+        (&other, "sslmode=prefer", &[home], None),
+    ] {
+        std::fs::write(&roots, content).unwrap();
+        let error = cli(&keywords(&server, parameters), variables, &["status"]).await.err();
+        let case = format!("{parameters} with {variables:?}: {error:?}");
+        assert_eq!(error.is_some(), refusal.is_some(), "{case}");
+        assert!(error.unwrap_or_default().contains(refusal.unwrap_or_default()), "{case}");
+    }
+}

@@ -16,6 +16,8 @@ mod jobs;
 mod tickets;
 #[cfg(feature = "rustls")]
 mod tls;
+#[cfg(not(feature = "rustls"))]
+mod without_rustls;
 #[cfg(feature = "cli")]
 mod cli;
 #[cfg(all(feature = "cli", feature = "rustls"))]

@@ -177,7 +177,7 @@ mod tests {
         for (text, variable, expected) in [
             ("postgres://a?ssl=true", "", Mode::Require),
             ("postgres://a?ssl=false", "require", Mode::Disable),
-            ("postgres://a?sslmode=no-verify", "", Mode::Require),
+            ("postgres://a?sslmode=no-verify", "", Mode::NoVerify),
             ("postgres://a?ssl-mode=VERIFY-CA", "", Mode::VerifyCa),
             ("postgres://a?ssl=verify-full", "", Mode::VerifyFull),
             ("postgres://a?sslmode=verify-full&ssl=true", "", Mode::VerifyFull),
@@ -218,6 +218,22 @@ mod tests {
         assert_eq!(first_host("postgres:///db", &[]).is_socket(), cfg!(unix));
         assert!(parse("postgres:///db", &[("PGSERVICE", "s")]).is_err());
         assert!(parse("postgres://a", &[("PGCHANNELBINDING", "required")]).is_err());
+    }
+
+    #[test]
+    fn variables_that_demand_an_unsupported_protection_are_refused() {
+        for (name, value) in [
+            ("PGREQUIREAUTH", "scram-sha-256"),
+            ("PGREQUIREPEER", "postgres"),
+            ("PGGSSENCMODE", "require"),
+        ] {
+            let error = parse("postgres://a", &[(name, value)]).err().unwrap();
+            assert!(error.starts_with(name), "{error}");
+        }
+        assert!(parse("postgres://a?gssencmode=disable", &[("PGGSSENCMODE", "require")]).is_ok());
+        for harmless in [("PGGSSENCMODE", "prefer"), ("PGSSLCRL", "file"), ("PGSERVICE", "other")] {
+            assert!(parse("postgres://a", &[harmless]).is_ok(), "{harmless:?}");
+        }
     }
 
     #[test]

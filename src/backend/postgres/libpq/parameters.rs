@@ -93,11 +93,10 @@ impl Settings {
             }
 
             if let Err(reason) = settings.apply(&Parameter::new(key, value)) {
-                // An unsupported variable may be meant for another program, so it is ignored. The
-                // exception is `PGSERVICE` if the string names no host, because libpq would take the
-                // server from it.
-                let selects_server = *key == "service" && !has_host;
-                let may_ignore = contains(UNSUPPORTED, key) && !selects_server;
+                // The TLS settings read the first three themselves. libpq takes the server from
+                // `PGSERVICE` only if the string names no host.
+                let may_ignore = contains("sslcertmode sslcrl sslcrldir", key)
+                    || (*key == "service" && has_host);
                 if !may_ignore {
                     return Err(format!("{name}: {reason}"));
                 }

@@ -33,6 +33,8 @@ pub(super) enum Mode {
     /// Also stands for `allow`, which tries the same two connections in the less safe order.
     Prefer,
     Require,
+    /// Like `Require`, but ignores the root certificates of the environment.
+    NoVerify,
     VerifyCa,
     VerifyFull,
 }
@@ -42,7 +44,8 @@ impl Mode {
         match text {
             "disable" => Ok(Self::Disable),
             "allow" | "prefer" => Ok(Self::Prefer),
-            "require" | "no-verify" => Ok(Self::Require),
+            "require" => Ok(Self::Require),
+            "no-verify" => Ok(Self::NoVerify),
             "verify-ca" => Ok(Self::VerifyCa),
             "verify-full" => Ok(Self::VerifyFull),
             _ => Err("sslmode must be disable, allow, prefer, require, verify-ca or verify-full"),
@@ -143,7 +146,8 @@ impl SslParams {
 
     /// Fills in the root certificates, and detects revocation lists.
     fn inherit_roots(&mut self, variables: Variables<'_>) {
-        let inherited = variables("PGSSLROOTCERT");
+        let inherited = variables("PGSSLROOTCERT").filter(|_| self.mode() != Mode::NoVerify);
+        self.default_root_cert = in_home(variables, "root.crt");
         if self.root_cert.is_some() || inherited.as_deref() == Some("system") {
             self.require_at_least(Mode::VerifyCa);
         }
@@ -152,13 +156,14 @@ impl SslParams {
             self.root_source = RootSource::Variable;
             self.root_cert = match self.mode() {
                 // `prefer` would fall back to plaintext if verification failed.
-                Mode::Disable | Mode::Prefer => None,
-                // As in libpq, `require` tolerates a missing file.
-                Mode::Require => inherited.filter(|path| exists(path)),
+                Mode::Disable | Mode::Prefer | Mode::NoVerify => None,
+                // As in libpq, `require` verifies if the file exists, and then trusts no other root.
+                Mode::Require => {
+                    inherited.or(self.default_root_cert.clone()).filter(|path| exists(path))
+                }
                 Mode::VerifyCa | Mode::VerifyFull => inherited,
             };
         }
-        self.default_root_cert = in_home(variables, "root.crt");
 
         let lists =
             [variables("PGSSLCRL"), variables("PGSSLCRLDIR"), in_home(variables, "root.crl")];
@@ -202,18 +207,16 @@ impl Tls {
     #[cfg(not(feature = "rustls"))]
     pub(crate) fn new(params: SslParams, variables: Variables<'_>) -> Result<Self, String> {
         let has_files = params.cert.is_some() || params.key.is_some();
-        let mode = params.with_variables(variables)?.mode();
-        let needs_tls = match mode {
-            Mode::Disable => false,
-            Mode::Prefer => has_files,
-            Mode::Require | Mode::VerifyCa | Mode::VerifyFull => true,
-        };
-        if needs_tls {
-            return Err("TLS for PostgreSQL, which the connection string or a PGSSL* variable \
-                selects, requires the `rustls` feature"
-                .to_owned());
+        match params.with_variables(variables)?.mode() {
+            Mode::Disable => Ok(Self { mode: SslMode::Disable }),
+            // The handshake then fails if the server offers TLS, before any password is sent.
+            Mode::Prefer if !has_files => Ok(Self { mode: SslMode::Prefer }),
+            Mode::Prefer | Mode::Require | Mode::NoVerify | Mode::VerifyCa | Mode::VerifyFull => {
+                Err("TLS for PostgreSQL, which the connection string or a PGSSL* variable \
+                    selects, requires the `rustls` feature"
+                    .to_owned())
+            }
         }
-        Ok(Self { mode: SslMode::Disable })
     }
 
     /// Builds the TLS configuration from the connection string's `params`, combined with the application's
@@ -240,7 +243,7 @@ impl Tls {
         let mode = match params.mode() {
             Mode::Disable => SslMode::Disable,
             Mode::Prefer => SslMode::Prefer,
-            Mode::Require | Mode::VerifyCa | Mode::VerifyFull => SslMode::Require,
+            Mode::Require | Mode::NoVerify | Mode::VerifyCa | Mode::VerifyFull => SslMode::Require,
         };
         Ok(Self { mode, config })
     }
@@ -340,7 +343,12 @@ impl SslParams {
 
     fn roots(&self) -> Option<Source> {
         let path = self.root_cert.as_ref().filter(|path| *path != "system")?;
-        Some(source("sslrootcert (or sslcert without sslkey)", path))
+        let label = if self.root_source == RootSource::Parameter {
+            "sslrootcert (or sslcert without sslkey)"
+        } else {
+            "PGSSLROOTCERT or ~/.postgresql/root.crt"
+        };
+        Some(source(label, path))
     }
 
     fn identity(&self) -> Result<Option<[Source; 2]>, String> {

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use super::{Postgres, SUPERUSER, programs::launch, url_of, user::Unprivileged};
 use crate::process::{find_on_path, free_port};
 
-/// A `PgBouncer` in transaction mode. It is stopped when dropped.
+/// A `PgBouncer`, by default in transaction mode. It is stopped when dropped.
 #[derive(Debug)]
 pub struct PgBouncer {
     child: Child,
@@ -24,12 +24,27 @@ impl PgBouncer {
     /// Starts a pooler that connects to the server as `user`, whichever user a client names.
     #[track_caller]
     pub fn for_user(server: &Postgres, user: &str) -> Self {
+        Self::launch(
+            server,
+            &format!("user={user}"),
+            "pool_mode = transaction\ndefault_pool_size = 8",
+        )
+    }
+
+    /// Starts a pooler in its default mode, with one server connection. `options` apply to the database.
+    #[track_caller]
+    pub fn with_session_pools(server: &Postgres, options: &str) -> Self {
+        Self::launch(server, &format!("user={SUPERUSER} {options}"), "default_pool_size = 1")
+    }
+
+    #[track_caller]
+    fn launch(server: &Postgres, database_options: &str, pools: &str) -> Self {
         let (dir, port) = (tempfile::tempdir().expect("a temporary directory"), free_port());
         // Round robin moves clients between server connections, which exposes any use of session state.
         let config = format!(
-            "[databases]\npostgres = host=127.0.0.1 port={} user={user}\n[pgbouncer]\n\
+            "[databases]\npostgres = host=127.0.0.1 port={} {database_options}\n[pgbouncer]\n\
              listen_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n\
-             pool_mode = transaction\ndefault_pool_size = 8\nmax_client_conn = 500\n\
+             {pools}\nmax_client_conn = 500\n\
              server_round_robin = 1\nserver_login_retry = 0.1\n",
             server.port
         );

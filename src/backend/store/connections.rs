@@ -12,7 +12,8 @@ use std::{
     time::Duration,
 };
 
-use sqlx::{ConnectOptions, Connection, Database, Error};
+use futures::future::BoxFuture;
+use sqlx::{Connection, Database, Error};
 use tokio::time::sleep;
 
 use super::{
@@ -32,9 +33,9 @@ const OPEN_AFTER: Duration = Duration::from_millis(250);
 /// A call that has waited this long may time out during its statement, which closes the connection.
 const LATE_AFTER: Duration = Duration::from_secs(2);
 
-type Options<DB> = <<DB as Database>::Connection as Connection>::Options;
-/// Provides the options for each new connection.
-type OptionsSource<DB> = Box<dyn Fn() -> Result<Options<DB>, Error> + Send + Sync>;
+/// Opens a new connection.
+pub(super) type Connect<DB> =
+    Box<dyn Fn() -> BoxFuture<'static, Result<<DB as Database>::Connection, Error>> + Send + Sync>;
 
 pub(super) enum Connections<DB: Database> {
     Shared(SharedPool<DB>),
@@ -51,7 +52,7 @@ pub(super) enum Urgency {
 
 /// The client limits how many connections are in use.
 pub(super) struct Private<DB: Database> {
-    options: OptionsSource<DB>,
+    connect: Connect<DB>,
     lookups: LookupTimer,
     /// The most recently used connection is last.
     idle: Mutex<Vec<Idle<DB>>>,
@@ -89,13 +90,9 @@ pub(super) struct Loan<'a, DB: Database> {
 }
 
 impl<DB: Database> Connections<DB> {
-    pub(super) fn private(options: Options<DB>, lookups: LookupTimer) -> Self {
-        Self::private_from(Box::new(move || Ok(options.clone())), lookups)
-    }
-
-    pub(super) fn private_from(options: OptionsSource<DB>, lookups: LookupTimer) -> Self {
+    pub(super) fn private(connect: Connect<DB>, lookups: LookupTimer) -> Self {
         Self::Private(Box::new(Private {
-            options,
+            connect,
             lookups,
             idle: Mutex::default(),
             in_use: 0.into(),
@@ -159,10 +156,6 @@ impl<DB: Database> Connections<DB> {
 }
 
 impl<DB: Database> Private<DB> {
-    fn options(&self) -> Result<Options<DB>, Error> {
-        (self.options)().map(ConnectOptions::disable_statement_logging)
-    }
-
     fn is_in_use(&self) -> bool {
         self.in_use.load(Ordering::SeqCst) > 0
     }
@@ -179,7 +172,7 @@ impl<DB: Database> Private<DB> {
         let mut loan = self.lend(generation);
         loan.is_new = true;
         loan.is_healthy = true;
-        let connection = self.lookups.measure_if_overdue(self.options()?.connect()).await?;
+        let connection = self.lookups.measure_if_overdue((self.connect)()).await?;
         loan.is_healthy = false;
         Ok(Checkout::Private(connection, loan))
     }
@@ -245,9 +238,9 @@ impl<DB: Database> Private<DB> {
     }
 
     fn open_in_background(&self, generation: u64) {
-        let options = self.options();
+        let connecting = (self.connect)();
         self.opening.start(async move {
-            let connection = options?.connect().await?;
+            let connection = connecting.await?;
             Ok(Idle { connection, since: Clock::System.now(), generation, is_new: true })
         });
     }

@@ -9,6 +9,7 @@ mod clock;
 mod errors;
 mod distance;
 mod batches;
+mod handshakes;
 mod pool_settings;
 #[cfg(feature = "cli")]
 mod admit;

@@ -139,6 +139,10 @@ async fn tls_verifies_the_server() {
     for url in [url, format!("{}?ssl-ca={}", server.url(), write("other", other))] {
         assert!(refusal(&url).await.contains("certificate"));
     }
+    let other_name = server.url().replace("127.0.0.1", "localhost");
+    assert!(
+        refusal(&format!("{other_name}?ssl-mode=VERIFY_CA&ssl-ca={ca}")).await.contains("name")
+    );
     refusal(&format!("{}?ssl-mode=DISABLED", server.url())).await;
 }
 

@@ -15,6 +15,10 @@ use crate::backend::store::{
     row::unsigned,
 };
 
+/// A process that exits, or a borrowed pool, still abandons its handshakes with a stalled server.
+const MAY_BLOCK_HOST: &str = "after a stall, the server can block every program on this host with error \
+    1129; raise max_connect_errors to at least 10000";
+
 /// Returns the server's health, or the reason why it must not be written to. The outer error is a
 /// failed query.
 pub(super) async fn check_server(
@@ -22,8 +26,16 @@ pub(super) async fn check_server(
     role: &Role,
 ) -> sqlx::Result<Result<Health>> {
     // MySQL returns each flag as an integer, where 0 is false.
-    let (is_primary, is_mariadb, now_ms, version, autocommits, logs_statements, is_durable) =
-        text::fetch_one::<(_, _, _, Vec<u8>, i64, i64, i64)>(connection, sql::SERVER).await?;
+    let (
+        is_primary,
+        is_mariadb,
+        now_ms,
+        version,
+        autocommits,
+        logs_statements,
+        is_durable,
+        may_block,
+    ) = text::fetch_one::<(_, _, _, Vec<u8>, i64, i64, i64, i64)>(connection, sql::SERVER).await?;
 
     // Refuse a read-only server, and a replica unless the user allows one. The result is a warning if
     // the replication status is unknown.
@@ -45,6 +57,9 @@ pub(super) async fn check_server(
     let mut warnings = Vec::from_iter(role_warning.map(str::to_owned));
     if is_durable == 0 {
         warnings.push(not_durable.to_owned());
+    }
+    if may_block != 0 {
+        warnings.push(MAY_BLOCK_HOST.to_owned());
     }
     Ok(Ok(Health {
         version: Some(String::from_utf8_lossy(&version).into_owned()),

@@ -9,8 +9,9 @@ use std::{
     time::Duration,
 };
 
+use futures::FutureExt;
 use sqlx::{
-    Connection, Error, Execute, Executor, Sqlite, SqlitePool,
+    ConnectOptions, Connection, Error, Execute, Executor, Sqlite, SqlitePool,
     sqlite::{SqliteConnectOptions, SqliteRow, SqliteSynchronous},
 };
 use tokio::{sync::MutexGuard, time::sleep};
@@ -74,7 +75,12 @@ impl Database {
         // With a rollback journal, only `EXTRA` makes the latest commit durable.
         let options = options.synchronous(SqliteSynchronous::Extra);
         let options = options.row_buffer_size(PRIVATE_ROWS + 2);
-        Self::new(Connections::private(options, LookupTimer::default()), path)
+        let options = options.disable_statement_logging();
+        let connect = move || {
+            let options = options.clone();
+            async move { options.connect().await }.boxed()
+        };
+        Self::new(Connections::private(Box::new(connect), LookupTimer::default()), path)
     }
 
     pub(super) fn shared(pool: SqlitePool) -> Self {

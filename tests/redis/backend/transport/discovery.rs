@@ -90,6 +90,17 @@ async fn slow_sentinel_replaces_an_unresponsive_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn sentinel_is_usable_although_connecting_to_it_outlasts_a_query() {
+    let master = Server::start();
+    let sentinels = MockSentinels::start(master.port());
+    // A query takes one such reply, and a new connection at least four more.
+    sentinels.delay(QUERY_TIMEOUT / 4);
+    let builder = Locker::builder().urls(&sentinels.url()).new_fleet().node_timeout(TTL);
+    let locker = builder.wait_timeout(LIMIT).connect_lazy().unwrap();
+    locker.acquire("r").await.unwrap().release().await.ok();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn unanswered_discovery_requests_leak_no_connection() {
     let (master, _next, sentinels, locker) =

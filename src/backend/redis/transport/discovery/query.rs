@@ -9,7 +9,7 @@ use fred::{
         config::{Server, ServerConfig},
     },
 };
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::{
     peers::REFRESH,
@@ -31,7 +31,7 @@ pub(super) struct Querier {
     pub(super) connector: Arc<Connector>,
     /// The Cluster slot of each shard.
     pub(super) slots: Vec<u16>,
-    /// The limit for one query, including a new connection.
+    /// How long a round waits for one query, including a new connection.
     pub(super) timeout: Duration,
 }
 
@@ -63,22 +63,20 @@ impl Querier {
         addresses: impl FnOnce() -> Vec<Server>,
         idle: Option<PeerConnection>,
     ) -> Result<(PeerConnection, Report), NodeFailure> {
-        let query = async {
-            if let Some(connection) = idle {
-                if let Ok(reply) = self.query_over(connection, address).await {
-                    return Ok(reply);
-                }
+        if let Some(connection) = idle {
+            if let Ok(reply) = self.query_over(connection, address).await {
+                return Ok(reply);
             }
-            let socket = Box::pin(self.connector.open(&addresses(), Purpose::Discovery)).await?;
-            let connection = PeerConnection { socket, roster: None, last_used: Instant::now() };
-            self.query_over(connection, address).await
-        };
+        }
+        let socket = Box::pin(self.connector.open(&addresses(), Purpose::Discovery)).await?;
+        let connection = PeerConnection { socket, roster: None, last_used: Instant::now() };
+        self.query_over(connection, address).await
+    }
 
-        timeout(self.timeout, query).await.unwrap_or_else(|_| {
-            let slow_lookup =
-                self.connector.slow_lookup(std::slice::from_ref(address), self.timeout);
-            Err(slow_lookup.unwrap_or(NodeFailure::Timeout { after: self.timeout }))
-        })
+    /// Returns the failure of a query that has not ended within the timeout.
+    pub(super) fn timed_out(&self, address: &Server) -> NodeFailure {
+        let slow_lookup = self.connector.slow_lookup(std::slice::from_ref(address), self.timeout);
+        slow_lookup.unwrap_or(NodeFailure::Timeout { after: self.timeout })
     }
 
     async fn query_over(

@@ -7,10 +7,9 @@ use std::sync::{
 
 use futures::FutureExt;
 use quorumlock::{
-    AcquireError, ResumeError,
+    AcquireError, FenceConnection, ResumeError,
     etcd::etcd_client::PutOptions,
     fenced::{memory, postgres::check, redis::Fence},
-    fred::{clients::Client as Redis, interfaces::ClientLike as _, types::config::Config},
 };
 use tokio::time::timeout;
 
@@ -208,8 +207,7 @@ async fn tokens_fence_memory_postgres_and_redis() {
     let (etcds, database, server) = (Etcds::start(1), Postgres::start(), Server::start());
     let locker = connect(&etcds).await;
     let mut sql = database.migrated().await;
-    let redis = Redis::new(Config::from_url(&server.url()).unwrap(), None, None, None);
-    redis.init().await.unwrap();
+    let redis = FenceConnection::new(&server.url()).unwrap().timeout(LIMIT);
     let values = memory::Resources::<&str>::new();
     let late = locker.acquire_fenced("r").await.unwrap();
     let late_token = late.token();

@@ -26,7 +26,7 @@ use quorumlock::{
         postgres::{CHECK, CheckError, MIGRATION},
         redis::{Fence, FencedScript, WriteError},
     },
-    fred::{clients::Client, types::config::Config},
+    fred::types::config::Config,
     node::{Answer, NodeFailure, NodeName, redis::ConfigError},
     sim::{BrokenAssumption, LinkFaults, Persistence, SimClient, SimCluster},
 };
@@ -234,7 +234,10 @@ fn checking(error: &CheckError) -> bool {
 }
 
 /// A compile-time check that is never called.
-async fn fences(client: &Client, token: FencingToken) -> Result<(), WriteError> {
+async fn fences(
+    client: &quorumlock::FenceConnection,
+    token: FencingToken,
+) -> Result<(), WriteError> {
     let fence: Fence = Fence::of("account:7");
     fence.claim(client, token).await?;
     fence.set(client, "a", b"x", token).await?;

@@ -3,15 +3,14 @@
 use std::{ops::ControlFlow, rc::Rc, time::Duration};
 
 use quorumlock::{
-    AcquireError, AllGuard, ConnectError, Election, ExtendError, FencedGuard, FencingToken,
-    LeadError, LockGuard, LockOptions, Locker, LockerBuilder, NodeEvents, NodeStatus, Once,
-    OnceError, OptionsError, OwnerId, ReleaseError, RunError, Schedule,
+    AcquireError, AllGuard, ConnectError, Election, ExtendError, FenceConnection, FencedGuard,
+    FencingToken, LeadError, LockGuard, LockOptions, Locker, LockerBuilder, NodeEvents, NodeStatus,
+    Once, OnceError, OptionsError, OwnerId, ReleaseError, RunError, Schedule,
     fenced::{
         StaleToken,
         memory::Resources,
         redis::{Fence, FencedScript, WriteError},
     },
-    fred::clients::Client,
     node::redis::{ConfigError, RedisLink, RedisNode},
 };
 use tokio::time::sleep;
@@ -33,7 +32,7 @@ fn all_types_can_be_shared_between_threads() {
     is_shareable::<Election>();
     is_shareable::<AllGuard>();
     is_shareable::<AllGuard<FencedGuard>>();
-    is_shareable::<quorumlock::FenceConnection>();
+    is_shareable::<FenceConnection>();
     is_shareable::<NodeStatus>();
     is_shareable::<NodeEvents>();
     is_shareable::<RedisNode>();
@@ -168,7 +167,7 @@ fn boxes_keep_the_bounds_of_futures() {
 }
 
 /// A compile-time check that is never called.
-fn every_fenced_future_is_send(fence: &Fence, client: &Client, script: &FencedScript) {
+fn every_fenced_future_is_send(fence: &Fence, client: &FenceConnection, script: &FencedScript) {
     is_send(fence.claim(client, FencingToken::MAX));
     is_send(fence.set(client, "a", "x", FencingToken::MAX));
     is_send(fence.hset(client, "a", "f", "x", FencingToken::MAX));
@@ -186,7 +185,7 @@ fn all_futures_can_move_between_threads() {
     let _: fn(&Locker, LockerBuilder, LockGuard) = every_future_is_send;
     let _: fn(Locker) = every_scope_is_send;
     let _: fn(Locker) = every_released_future_is_send;
-    let _: fn(&Fence, &Client, &FencedScript) = every_fenced_future_is_send;
+    let _: fn(&Fence, &FenceConnection, &FencedScript) = every_fenced_future_is_send;
     #[cfg(feature = "postgres")]
     let _: fn(&tokio_postgres::Transaction<'_>) = every_check_is_send;
 }

@@ -16,12 +16,6 @@ pub trait Evaluate: Sync {
     fn evaluate<'a>(&'a self, call: &'a Call<'a>) -> BoxFuture<'a, Result<Value, Error>>;
 }
 
-impl<C: ClientLike> Evaluate for C {
-    fn evaluate<'a>(&'a self, call: &'a Call<'a>) -> BoxFuture<'a, Result<Value, Error>> {
-        async move { call.send(self).await?.into_result() }.boxed()
-    }
-}
-
 #[derive(Debug)]
 pub struct Call<'a> {
     pub(super) script: &'a FencedScript,

@@ -5,7 +5,6 @@ use std::error::Error;
 use quorumlock::{
     FenceConnection, Locker,
     fenced::redis::{Fence, FencedScript},
-    fred::prelude::{Builder, ClientLike, Config},
 };
 use tokio::time::timeout;
 
@@ -38,14 +37,6 @@ fn connect(url: &str) -> FenceConnection {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_name_reaches_its_master() {
     let cluster = Cluster::manual(3);
-    let fred = Builder::from_config(Config::from_url(&cluster.url_of(0)).unwrap())
-        .with_connection_config(|config| {
-            config.max_command_attempts = 1;
-            config.max_redirections = 0;
-        })
-        .build()
-        .unwrap();
-    fred.init().await.unwrap();
     let documented = "on >pw ~* -@all +evalsha +eval +type +get +set +hget +hset +cluster|nodes";
     for server in cluster.servers() {
         set_user(server, "data", &documented.split(' ').collect::<Vec<_>>());
@@ -54,7 +45,7 @@ async fn every_name_reaches_its_master() {
 
     for account in accounts() {
         let fence = Fence::of(&account);
-        fence.set(&fred, &account, &account, TOKEN).await.unwrap();
+        fence.set(&redis, &account, &account, TOKEN).await.unwrap();
         assert_eq!(fence.get(&redis, &account, TOKEN).await.unwrap(), Some(account.into_bytes()));
     }
     assert!(cluster.servers()[..3].iter().all(|master| !master.keys().is_empty()));

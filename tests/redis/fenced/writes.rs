@@ -1,22 +1,15 @@
 //! Fenced reads and writes on a real server.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use proptest::{prelude::*, test_runner::TestRunner};
 use quorumlock::{
-    FencingToken,
+    FenceConnection, FencingToken,
     fenced::{
         StaleToken,
         redis::{Fence, FencedScript, WriteError},
     },
-    fred::{
-        clients::Client,
-        interfaces::ClientLike as _,
-        types::{
-            RespVersion, Value,
-            config::{Config, Options},
-        },
-    },
+    fred::types::Value,
 };
 
 use crate::support::{Proxy, Reply, Server, eventually, timing::LIMIT};
@@ -27,10 +20,13 @@ const fn token(number: u64) -> FencingToken {
     FencingToken::new(number)
 }
 
-async fn client(url: &str) -> Client {
-    let client = Client::new(Config::from_url(url).unwrap(), None, None, None);
-    client.init().await.unwrap();
-    client
+fn client(url: &str) -> FenceConnection {
+    FenceConnection::new(url).unwrap().timeout(LIMIT)
+}
+
+/// The second server lacks RESP3.
+fn both_protocols() -> [Server; 2] {
+    [Server::start(), Server::with_args(&["--rename-command", "HELLO", ""])]
 }
 
 #[track_caller]
@@ -57,7 +53,7 @@ fn hget(server: &Server, key: &str, field: &str) -> Option<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn fences_of_different_resources_are_independent() {
     let server = Server::start();
-    let client = client(&server.url()).await;
+    let client = client(&server.url());
     Fence::of("a").set(&client, "a", "x", token(34)).await.unwrap();
     Fence::of("{a}").set(&client, "{a}", "x", token(33)).await.unwrap();
     Fence::at("elsewhere").set(&client, "a", "y", token(1)).await.unwrap();
@@ -67,7 +63,7 @@ async fn fences_of_different_resources_are_independent() {
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_token_is_not_sent() {
     let server = Server::start();
-    let client = client(&server.url()).await;
+    let client = client(&server.url());
     for number in [1 << 53, u64::MAX] {
         let error = Fence::of("a").set(&client, "a", "x", token(number)).await.unwrap_err();
         assert!(matches!(error, WriteError::TooLarge { presented } if presented == token(number)));
@@ -76,7 +72,7 @@ async fn invalid_token_is_not_sent() {
 }
 
 /// Returns the error from each kind of call, and asserts that nothing changed.
-async fn refused(server: &Server, client: &Client, fence: &Fence) -> Vec<WriteError> {
+async fn refused(server: &Server, client: &FenceConnection, fence: &Fence) -> Vec<WriteError> {
     let before = everything(server);
     let script = FencedScript::new("return redis.call('SET', KEYS[1], 'x')");
     let errors = vec![
@@ -94,7 +90,7 @@ async fn refused(server: &Server, client: &Client, fence: &Fence) -> Vec<WriteEr
 #[tokio::test(flavor = "multi_thread")]
 async fn corrupt_fence_rejects_writes() {
     let server = Server::start();
-    let client = client(&server.url()).await;
+    let client = client(&server.url());
     let fence = Fence::of("a");
     let long = "9".repeat(400);
     for bad in ["", "x", "-1", "1.5", "1e3", "0x10", " 1", "1 ", "9007199254740992", "inf", &long] {
@@ -117,7 +113,7 @@ async fn corrupt_fence_rejects_writes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_value_of_another_type_is_an_error_and_nothing_is_written() {
     let server = Server::start();
-    let client = client(&server.url()).await;
+    let client = client(&server.url());
     let fence = Fence::of("a");
     server.set_raw("{a}:s", "x", None);
     server.command(&["HSET", "{a}:h", "f", "x"]).into_int();
@@ -142,7 +138,7 @@ async fn a_value_of_another_type_is_an_error_and_nothing_is_written() {
 #[tokio::test(flavor = "multi_thread")]
 async fn fenced_write_cannot_target_the_fence_key() {
     let server = Server::start();
-    let client = client(&server.url()).await;
+    let client = client(&server.url());
     let fence = Fence::of("a");
     let script = FencedScript::new("return redis.call('DEL', KEYS[2])");
     for written in [
@@ -160,7 +156,7 @@ async fn fenced_write_cannot_target_the_fence_key() {
 #[tokio::test(flavor = "multi_thread")]
 async fn values_are_bytes() {
     let server = Server::start();
-    let client = client(&server.url()).await;
+    let client = client(&server.url());
     let fence = Fence::of("a");
     fence.set(&client, "a", [0, 255, 13, 10], token(1)).await.unwrap();
     assert_eq!(server.command(&["STRLEN", "a"]).into_int(), 4);
@@ -172,12 +168,9 @@ async fn values_are_bytes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn read_returns_the_stored_bytes() {
-    let server = Server::start();
     let fence = Fence::of("a");
-    for version in [RespVersion::RESP2, RespVersion::RESP3] {
-        let config = Config { version, ..Config::from_url(&server.url()).unwrap() };
-        let client = Client::new(config, None, None, None);
-        client.init().await.unwrap();
+    for server in both_protocols() {
+        let client = client(&server.url());
 
         assert_eq!(fence.get(&client, "{a}:none", token(1)).await.unwrap(), None);
         for value in [&b""[..], b"12", b"nil", b"QUEUED", &[0, 255, 13, 10]] {
@@ -194,7 +187,7 @@ async fn read_returns_the_stored_bytes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn read_of_a_missing_value_excludes_earlier_holders() {
     let server = Server::start();
-    let client = client(&server.url()).await;
+    let client = client(&server.url());
     let fence = Fence::of("a");
 
     assert_eq!(fence.get(&client, "a", token(34)).await.unwrap(), None);
@@ -210,7 +203,7 @@ async fn read_of_a_missing_value_excludes_earlier_holders() {
 #[tokio::test(flavor = "multi_thread")]
 async fn fenced_script_keeps_its_keys_arguments_and_result() {
     let server = Server::start();
-    let client = client(&server.url()).await;
+    let client = client(&server.url());
     let fence = Fence::of("a");
     let push = FencedScript::new(
         "local length = redis.call('RPUSH', KEYS[1], ARGV[1], ARGV[2])
@@ -234,22 +227,21 @@ async fn fenced_script_keeps_its_keys_arguments_and_result() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_protocol_of_the_client_makes_no_difference() {
-    let server = Server::start();
-    let config = Config { version: RespVersion::RESP3, ..Config::from_url(&server.url()).unwrap() };
-    let client = Client::new(config, None, None, None);
-    client.init().await.unwrap();
-    let fence = Fence::of("a");
-    fence.set(&client, "a", "x", token(34)).await.unwrap();
-    assert_stale(fence.hset(&client, "{a}:h", "f", "x", token(33)).await, 33, 34);
-    let script = FencedScript::new("return {1, false}");
-    let ran = fence.run(&client, &script, &[], &[], token(34)).await;
-    assert_eq!(ran.unwrap(), Value::Array(vec![1.into(), Value::Null]));
+    for server in both_protocols() {
+        let client = client(&server.url());
+        let fence = Fence::of("a");
+        fence.set(&client, "a", "x", token(34)).await.unwrap();
+        assert_stale(fence.hset(&client, "{a}:h", "f", "x", token(33)).await, 33, 34);
+        let script = FencedScript::new("return {1, false}");
+        let ran = fence.run(&client, &script, &[], &[], token(34)).await;
+        assert_eq!(ran.unwrap(), Value::Array(vec![1.into(), Value::Null]));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_script_that_fails_leaves_the_fence_raised() {
     let server = Server::start();
-    let client = client(&server.url()).await;
+    let client = client(&server.url());
     let fence = Fence::of("a");
     let scripts = [
         "redis.call('SET', KEYS[1], 'half')
@@ -288,7 +280,7 @@ async fn script_source_works_with_other_clients() {
 #[tokio::test(flavor = "multi_thread")]
 async fn script_source_is_only_sent_on_a_cache_miss() {
     let server = Server::start();
-    let client = client(&server.url()).await;
+    let client = client(&server.url());
     let fence = Fence::of("a");
     for flushes in 1..3 {
         for _ in 0..3 {
@@ -308,7 +300,7 @@ async fn script_source_is_only_sent_on_a_cache_miss() {
 #[tokio::test(flavor = "multi_thread")]
 async fn out_of_memory_leaves_value_and_fence_unchanged() {
     let server = Server::start();
-    let client = client(&server.url()).await;
+    let client = client(&server.url());
     let fence = Fence::of("a");
     fence.set(&client, "a", "x", token(33)).await.unwrap();
     fence.hset(&client, "{a}:h", "f", "x", token(33)).await.unwrap();
@@ -323,7 +315,7 @@ async fn out_of_memory_leaves_value_and_fence_unchanged() {
 fn only_stale_tokens_are_rejected() {
     let server = Server::start();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    let client = runtime.block_on(client(&server.url()));
+    let client = client(&server.url());
     // Lua prints the one in the middle as 1e+14.
     let around = 99_999_999_999_990..100_000_000_000_010_u64;
     let largest = FencingToken::MAX.get() - 2..=FencingToken::MAX.get();
@@ -379,7 +371,7 @@ async fn on_a_cluster_a_fence_serves_the_keys_of_its_slot_and_no_others() {
         info.contains("cluster_state:ok")
     };
     eventually("the cluster to be up", LIMIT, is_up);
-    let client = client(&format!("redis-cluster://{}", server.addr())).await;
+    let client = client(&format!("redis-cluster://{}", server.addr()));
     for (resource, keys) in [("a", ["a", "{a}:h"]), ("x{b}", ["x{b}", "{b}:h"])] {
         let fence = Fence::of(resource);
         fence.set(&client, keys[0], "x", token(1)).await.unwrap();
@@ -400,20 +392,16 @@ async fn on_a_cluster_a_fence_serves_the_keys_of_its_slot_and_no_others() {
 async fn lost_reply_is_not_reported_as_a_stale_token() {
     let server = Server::start();
     let proxy = Proxy::start(server.port());
-    let options = Options {
-        timeout: Some(Duration::from_millis(300)),
-        max_attempts: Some(1),
-        ..Options::default()
-    };
-    let client = client(&proxy.url()).await.with_options(&options);
     let fence = Fence::of("a");
+    let client = client(&proxy.url()).timeout(Duration::from_secs(1));
+    // Opens the connection, and loads the script.
+    let started = Instant::now();
+    while fence.set(&client, "a", "x", token(33)).await.is_err() {
+        assert!(started.elapsed() < LIMIT);
+    }
+
     proxy.drop_replies();
-    let error = fence.set(&client, "a", "x", token(34)).await.unwrap_err();
-    assert!(matches!(error, WriteError::Redis(_)), "{error:?}");
-    // The script was not cached, so the lost reply was `NOSCRIPT` and nothing ran.
-    assert_eq!(server.get("a"), None);
-    server.command(&["SCRIPT", "LOAD", FencedScript::new("").text()]);
-    let error = fence.run(&client, &FencedScript::new(""), &[], &[], token(34)).await.unwrap_err();
+    let error = fence.set(&client, "a", "y", token(34)).await.unwrap_err();
     assert!(matches!(error, WriteError::Redis(_)), "{error:?}");
     eventually("the fence", LIMIT, || server.get(FENCE).as_deref() == Some("34"));
 }

@@ -4,9 +4,8 @@
 use std::{env, time::Duration};
 
 use quorumlock::{
-    FencingToken, LockOptions, Locker, LockerBuilder,
+    FenceConnection, FencingToken, LockOptions, Locker, LockerBuilder,
     fenced::redis::{Fence, WriteError},
-    fred::{clients::Client, interfaces::ClientLike as _, types::config::Config},
 };
 use tokio::{runtime::Runtime, time::sleep};
 
@@ -54,14 +53,13 @@ async fn partitioned_clients(
 
 /// The protected store, which has one plain key and one fenced key.
 struct Store {
-    client: Client,
+    client: FenceConnection,
     fence: Fence,
 }
 
 impl Store {
-    async fn connect(url: &str) -> Self {
-        let client = Client::new(Config::from_url(url).unwrap(), None, None, None);
-        client.init().await.unwrap();
+    fn connect(url: &str) -> Self {
+        let client = FenceConnection::new(url).unwrap().timeout(LIMIT);
         Self { client, fence: Fence::of("fenced") }
     }
 
@@ -99,7 +97,7 @@ fn paused_holder_child_process() {
     let (store, nodes) = urls.split_first().unwrap();
     let hold = async {
         let mut plain = Conn::open(store.trim_start_matches("redis://"), LIMIT).unwrap();
-        let store = Store::connect(store).await;
+        let store = Store::connect(store);
         let locker =
             connect(builder().ttl(Duration::from_secs(1)).node_timeout(NODE_TIMEOUT), nodes).await;
         let guard = locker.acquire_fenced("r").await.unwrap();
@@ -129,7 +127,7 @@ async fn fencing_rejects_write_from_paused_holder() {
 
     holder.freeze();
     let second = two.acquire_fenced("r").await.unwrap();
-    let store = Store::connect(&server.url()).await;
+    let store = Store::connect(&server.url());
     let mut plain = Conn::open(&server.addr(), LIMIT).unwrap();
     set_plain(&mut plain, "2");
     assert!(!store.is_refused("2", second.token()).await);
@@ -196,7 +194,7 @@ async fn clock_jump_admits_second_holder_with_higher_token() {
     let second = two.acquire_fenced("r").await.unwrap();
     assert!(!first.remaining().is_zero() && !second.remaining().is_zero(), "two holders");
     assert!(second.token() > first.token());
-    let store = Store::connect(&server.url()).await;
+    let store = Store::connect(&server.url());
     assert!(!store.is_refused("2", second.token()).await);
     assert!(store.is_refused("1", first.token()).await);
 }
@@ -285,7 +283,7 @@ async fn fencing_rejects_write_delayed_past_release() {
     let network = Proxy::start(server.port());
     let (one, two) =
         (connect(builder(), &fleet.urls()).await, connect(builder(), &fleet.urls()).await);
-    let (slow, store) = (Store::connect(&network.url()).await, Store::connect(&server.url()).await);
+    let (slow, store) = (Store::connect(&network.url()), Store::connect(&server.url()));
     let mut slow_plain = Conn::open(&network.addr(), LIMIT).unwrap();
 
     let first = one.acquire_fenced("r").await.unwrap();

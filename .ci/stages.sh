@@ -37,7 +37,9 @@ stage_gate() {
     create_scratch
     step cargo test --locked --quiet 2>&1 | tee "$scratch/plain"
     step tests/run 2>&1 | tee "$scratch/default"
+    step must_run_tests cargo test --locked --features conformance,postgres,server-tests --test postgres without_rustls
     step .ci/lint
+    step .ci/install-adapters
     step env SEED=1 cargo test --locked --all-features --test chaos
 
     grep '^test result' "$scratch/plain" || true

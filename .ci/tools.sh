@@ -76,6 +76,14 @@ copy_checkout() {
         tar -c --null --ignore-failed-read --files-from - | tar -x -C "$1"
 }
 
+# Copies the checkout to $1, as a repository with one commit.
+commit_copy() {
+    copy_checkout "$1"
+    git -C "$1" init --quiet
+    git -C "$1" add --all
+    git -C "$1" -c user.name=test -c user.email=test@example.com -c commit.gpgsign=false commit --quiet --message snapshot
+}
+
 # Prints each Cargo feature except `default` on its own line. Continuation lines of a list never
 # match, because they do not start with a bare key.
 features() {

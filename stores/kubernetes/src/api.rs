@@ -94,6 +94,14 @@ impl Api {
         self.error(verb, &head, &body, was_ready).map_or(Ok(None), Err)
     }
 
+    /// Returns the API server's version, such as `v1.34.3`.
+    pub(crate) async fn version(&self) -> Result<String> {
+        let info = without_retries(&self.client).apiserver_version().await.map_err(|error| {
+            StoreError::unavailable(format!("cannot read /version: {}", failed(&error)))
+        })?;
+        Ok(info.git_version)
+    }
+
     async fn send(&self, verb: Verb<'_>, path: &str) -> Result<Response<Body>> {
         let (method, content_type, body) = match verb {
             Verb::Get | Verb::List | Verb::Watch => (Method::GET, "application/json", None),

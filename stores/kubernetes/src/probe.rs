@@ -14,11 +14,13 @@ use crate::{
     api::{Api, Verb},
     lease,
     names::{Names, hashed},
-    once::without_retries,
 };
 
 /// How long a full check remains valid. Until then, a probe is a single read.
 const CHECK_INTERVAL: Duration = Duration::from_mins(1);
+
+/// Earlier servers do not update the time in `managedFields` at a renewal, so held locks look expired.
+const MIN_VERSION: (u32, u32) = (1, 25);
 
 #[derive(Default)]
 pub(crate) struct Prober(Mutex<State>);
@@ -77,13 +79,14 @@ impl Prober {
         for check in checks {
             requests.push(send(api, check));
         }
-        let client = without_retries(&api.client);
-        let (results, version) = join(join_all(requests), client.apiserver_version()).await;
+        let (results, version) = join(join_all(requests), api.version()).await;
         for (index, result) in results.into_iter().enumerate() {
             self.record(index, result)?;
         }
+        let version = version?;
+        check_version(&version)?;
         let mut health = Health::default();
-        health.version = version.ok().map(|info| info.git_version);
+        health.version = Some(version);
         let passed = Passed { at: Instant::now(), is_read_only: probe.is_read_only, health };
         Ok(self.state().passed.insert(passed).health.clone())
     }
@@ -103,6 +106,19 @@ impl Prober {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Accepts a supported version, such as `v1.25.3-eks-7709a84`.
+fn check_version(version: &str) -> Result<()> {
+    let mut numbers = version.trim_start_matches('v').split('.').map(|part| part.parse().ok());
+    let major = numbers.next().flatten();
+    let minor = numbers.next().flatten();
+    if major.zip(minor) >= Some(MIN_VERSION) {
+        return Ok(());
+    }
+    Err(StoreError::rejected(format!(
+        "the API server has the version {version:?}, but locks need Kubernetes 1.25 or later"
+    )))
 }
 
 async fn send(api: &Api, (verb, name, query): (Verb<'_>, Option<&str>, &str)) -> Result<()> {

@@ -195,3 +195,38 @@ async fn error_omits_the_output_of_a_credential_plugin() {
     let error = KubernetesStore::new(Client::new(fail, "app"), "app").get("a/b").await.unwrap_err();
     assert!(!format!("{error:?}").contains("secret"), "{error:?}");
 }
+
+#[tokio::test]
+async fn server_before_1_25_is_refused() {
+    for (version, is_supported) in [
+        ("v1.24.17-eks-1", false),
+        ("v1.9.0", false),
+        ("unknown", false),
+        ("v1.25.0-gke.1", true),
+        ("v1.100.0+k3s1", true),
+        ("v2.0.0", true),
+    ] {
+        // One body answers every request of the probe.
+        let mut body = json!({ "gitVersion": version });
+        for field in [
+            "buildDate",
+            "compiler",
+            "gitCommit",
+            "gitTreeState",
+            "goVersion",
+            "major",
+            "minor",
+            "platform",
+        ] {
+            body[field] = json!("");
+        }
+        let (store, _) = failing(&[], &format!("200 -\r\n\r\n{body}")).await;
+        match store.probe(&Probe::default()).await {
+            Ok(_) => assert!(is_supported, "{version}"),
+            Err(StoreError::Rejected(why)) => {
+                assert!(!is_supported && why.to_string().contains("1.25"))
+            }
+            Err(error) => panic!("{version}: {error}"),
+        }
+    }
+}

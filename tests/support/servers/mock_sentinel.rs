@@ -5,7 +5,7 @@ use std::{
     net::{TcpListener, TcpStream},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread,
     time::Duration,
@@ -27,6 +27,7 @@ struct MockSentinel {
     /// The reply delay in milliseconds.
     delay: AtomicU64,
     connections: AtomicU64,
+    stalls_handshakes: AtomicBool,
 }
 
 impl MockSentinels {
@@ -85,6 +86,13 @@ impl MockSentinels {
         self.all.iter().for_each(|sentinel| sentinel.delay.store(ms, Ordering::SeqCst));
     }
 
+    /// Leaves the handshakes of all later connections unanswered.
+    pub fn stall_handshakes(&self) {
+        for sentinel in &self.all {
+            sentinel.stalls_handshakes.store(true, Ordering::SeqCst);
+        }
+    }
+
     /// Counts the sentinels whose request count exceeds their entry in `times`.
     pub fn asked_more_than(&self, times: &[u64]) -> usize {
         self.asked().iter().zip(times).filter(|(now, before)| now > before).count()
@@ -116,6 +124,9 @@ fn serve(
     sentinel: &MockSentinel,
     others: &str,
 ) -> Option<io::Error> {
+    if sentinel.stalls_handshakes.load(Ordering::SeqCst) {
+        return io::copy(&mut stream, &mut io::sink()).err();
+    }
     // The client begins with an inline command, which `Conn` cannot parse.
     stream.read_exact(&mut [0; b"HELLO 3\r\n".len()]).ok()?;
     stream.write_all(b"%0\r\n").ok()?;

@@ -45,10 +45,14 @@ impl PeerConnection {
     pub(super) fn is_recent(&self) -> bool {
         self.last_used.elapsed() < MAX_IDLE
     }
+
+    pub(super) fn client(&self) -> Client {
+        self.socket.client.clone()
+    }
 }
 
 /// A sentinel's ID and its list of other sentinels, which change rarely.
-struct Roster {
+pub(super) struct Roster {
     run_id: String,
     others: Vec<Server>,
     read_at: Instant,
@@ -86,19 +90,26 @@ impl Querier {
     ) -> Result<(PeerConnection, Report), NodeFailure> {
         let PeerConnection { socket: Socket { client, task }, roster, last_used } = &mut connection;
         *last_used = Instant::now();
-        let report = async {
-            if let ServerConfig::Sentinel { service_name, .. } = self.connector.servers() {
-                return query_sentinel(client, service_name, roster)
-                    .await
-                    .map_err(|failure| explain(failure, service_name));
-            }
-
-            let nodes: String = read(client, "CLUSTER", &["NODES"]).await?;
-            Report::of_cluster(&nodes, &self.slots, address, self.connector.uses_tls())
-                .ok_or_else(|| unreachable("CLUSTER NODES lists no master for the locks' slot"))
-        };
-        let report = while_open(task, Box::pin(report)).await?;
+        let report = while_open(task, Box::pin(self.report(client, roster, address))).await?;
         Ok((connection, report))
+    }
+
+    /// Reads a peer's report. The connection of `client` can carry other queries at the same time.
+    pub(super) async fn report(
+        &self,
+        client: &Client,
+        roster: &mut Option<Roster>,
+        address: &Server,
+    ) -> Result<Report, NodeFailure> {
+        if let ServerConfig::Sentinel { service_name, .. } = self.connector.servers() {
+            return query_sentinel(client, service_name, roster)
+                .await
+                .map_err(|failure| explain(failure, service_name));
+        }
+
+        let nodes: String = read(client, "CLUSTER", &["NODES"]).await?;
+        Report::of_cluster(&nodes, &self.slots, address, self.connector.uses_tls())
+            .ok_or_else(|| unreachable("CLUSTER NODES lists no master for the locks' slot"))
     }
 }
 

@@ -167,6 +167,6 @@ async fn dispatch(Arguments { servers, action }: Arguments) -> Result<End, Failu
             process::watch(watch).await.map_err(|error| Failure::new(End::Usage, &error))
         }
         Action::Exec(exec) => Err(process::exec(&exec)),
-        Action::Witness => Ok(End::Exited(process::witness().is_err().into())),
+        Action::Witness { .. } => Ok(End::Exited(process::witness().is_err().into())),
     }
 }

@@ -152,10 +152,14 @@ fn prompt_accepts_any_spelling_of_yes_and_reports_a_refusal() {
 fn drained_run_counts_unless_its_whole_group_is_signalled() {
     let script = "trap 'exit 0' INT TERM; echo started; until [ -e done ]; do sleep 0.1; done";
     let cron = "\"$Q\" cron --drain 1h job '* * * * * *' sh job";
+    let usr1_to_witness = "until w=$(pgrep -P $! -f ^drain) && grep -q 'SigCgt.*[2367abef]..$' /proc/$w/status; \
+        do sleep 0.1; done; kill -USR1 $w";
     for (start, stop, counts) in [
         ("\n", "\x03", false),
         (" &\n", "kill %1; wait %1\n", false),
         (" &\n", "kill $!; touch done; wait %1\n", true),
+        (" &\n", "kill $(pgrep -s 0 -f 'sh jo[b]$'); wait %1\n", false),
+        (" &\n", &format!("{usr1_to_witness}; kill $!; touch done; wait %1\n"), true),
     ] {
         let fleet = used_fleet(1);
         let mut terminal = Terminal::open(&fleet);

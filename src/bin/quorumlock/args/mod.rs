@@ -126,5 +126,8 @@ pub(crate) enum Action {
     Exec(Exec),
     /// Echo the input until a signal arrives (used internally by cron --drain)
     #[command(hide = true)]
-    Witness,
+    Witness {
+        /// Only shown in the list of processes.
+        job: Vec<std::ffi::OsString>,
+    },
 }

@@ -1,6 +1,6 @@
 //! Receives the signals that are forwarded to the command, and reaps orphans.
 
-use std::{collections::VecDeque, fs, io, mem, os::unix::net};
+use std::{collections::VecDeque, fs, io, mem, os::unix::net, sync::Arc};
 
 use rustix::process::{Signal, WaitOptions, getpid, wait};
 use signal_hook::{
@@ -147,6 +147,14 @@ pub(super) fn survive_group_signals() -> io::Result<Option<unix::Signal>> {
         drop(handle(signal)?);
     }
     not_ignored([Signal::TSTP]).next().map(handle).transpose()
+}
+
+/// Keeps this process running after the signals that do not ask for termination.
+pub(super) fn survive_other_signals() -> io::Result<()> {
+    for signal in OTHERS {
+        signal_hook::flag::register(signal.as_raw(), Arc::default())?;
+    }
+    Ok(())
 }
 
 fn forwarded() -> impl Iterator<Item = Signal> {

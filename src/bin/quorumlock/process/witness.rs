@@ -4,6 +4,7 @@
 //! an idle process that only receives the second kind, and dies of it.
 
 use std::{
+    ffi::OsString,
     io::{self, Write},
     os::{
         fd::OwnedFd,
@@ -16,18 +17,19 @@ use tokio::{
     net::UnixStream,
 };
 
-use super::{program::own_command, scope::Scope};
+use super::{program::own_command, scope::Scope, signals::survive_other_signals};
 
 /// The witness exits when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Witness(UnixStream);
 
 impl Witness {
-    pub(crate) fn start() -> io::Result<Self> {
+    pub(crate) fn start(job: &[OsString]) -> io::Result<Self> {
         let (ours, theirs) = net::UnixStream::pair()?;
         let mut command = own_command("witness")?;
-        // Under another name, it is not among the processes of `pkill -f quorumlock`.
-        command.arg0("drain").stdout(OwnedFd::from(theirs.try_clone()?));
+        // Its command line matches a pattern for the job, but not `pkill -f quorumlock`.
+        command.arg0("drain").arg("--").args(job);
+        command.stdout(OwnedFd::from(theirs.try_clone()?));
         command.stdin(OwnedFd::from(theirs));
         // It shares this process's group exactly if the command does.
         if Scope::needs_group() {
@@ -47,6 +49,7 @@ impl Witness {
 
 /// The witness process, which echoes its input.
 pub(crate) fn witness() -> io::Result<()> {
+    survive_other_signals()?;
     for line in io::stdin().lines() {
         writeln!(io::stdout(), "{}", line?)?;
     }

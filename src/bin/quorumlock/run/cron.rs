@@ -45,7 +45,7 @@ pub(crate) async fn cron(fleet: &Fleet, cron: Cron) -> Result<End, Failure> {
     let wait = Wait::up_to(Duration::MAX);
     let mut session = Session::open(fleet, &task, 0, wait)?;
     note(&next_run);
-    let witness = cron.drain.map(|_| Witness::start()).transpose();
+    let witness = cron.drain.map(|_| Witness::start(&task.command)).transpose();
     let witness = witness.map_err(|error| {
         Failure::new(
             End::NotStarted { is_missing: false },

@@ -21,6 +21,8 @@ use {
 
 use super::RootSource;
 
+#[cfg(feature = "rustls")]
+const INHERITED_ROOTS: &str = " (the roots are from PGSSLROOTCERT or ~/.postgresql/root.crt, which sslmode=no-verify ignores)";
 const MIN_VERSION: &str = "PGSSLMINPROTOCOLVERSION";
 
 /// Returns an environment variable, unless it is unset or empty.
@@ -236,7 +238,10 @@ impl Tls {
             params.config_with(options)?
         } else {
             params = params.with_variables(variables)?;
-            params.config()?
+            let is_inherited =
+                params.root_source != RootSource::Parameter && params.root_cert.is_some();
+            let source = if is_inherited { INHERITED_ROOTS } else { "" };
+            params.config().map_err(|error| format!("{error}{source}"))?
         };
 
         // tokio-postgres only decides whether to use TLS. Certificates are verified through `config`.

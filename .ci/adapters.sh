@@ -7,7 +7,7 @@ adapters=(consul kubernetes zookeeper)
 unused_by_adapters=(
     src/backend/{redis,etcd,postgres,throttle}
     src/backend/store/{mysql,sqlite}
-    src/{bin,compat,manual,sim}
+    src/{bin,manual,sim}
     '*.md'
 )
 

@@ -36,10 +36,10 @@
 )]
 
 #[allow(missing_docs, reason = "only exported as `internal`")]
-mod context;
+pub(crate) mod context;
 #[allow(missing_docs, reason = "`Case` is only exported as `internal`")]
-mod runner;
-mod cases;
+pub(crate) mod runner;
+pub(crate) mod cases;
 mod contract;
 mod stopwatch;
 mod threads;
@@ -62,16 +62,6 @@ use crate::{
     Locker, OwnerId,
     store::{Locality, Store},
 };
-
-/// The parts that this crate's tests use for its other backends. They are not a stable API.
-#[doc(hidden)]
-pub mod internal {
-    pub use super::{
-        cases::{LOAD_CASES, basic_cases},
-        context::*,
-        runner::{Case, concurrently, sequentially},
-    };
-}
 
 /// Runs the whole suite. Each call of `connect` must return a new connection to the same data.
 ///

@@ -44,7 +44,7 @@ impl Uplink {
 /// Returns the size of the lock operations, reads or lock scripts in a request. Other commands are free.
 fn size(request: &Request) -> usize {
     let id = "0".repeat(ID_LENGTH);
-    let digests = Script::WORK.map(|_| id.clone());
+    let digests = Script::LOCK_SCRIPTS.map(|_| id.clone());
     let encoder = Encoder { digests: &digests, channel: None, mirror_digest: None };
 
     let arguments = match request {
@@ -53,7 +53,7 @@ fn size(request: &Request) -> usize {
         }
         Request::Batch { operations, marker_id, .. } => encoder.batched(1, operations, marker_id),
         Request::Inspect { scope, .. } if scope.scripts => {
-            Some(Script::WORK.map(|script| Value::from(script.text_for(&id))).into())
+            Some(Script::LOCK_SCRIPTS.map(|script| Value::from(script.text_for(&id))).into())
         }
         Request::Holder { key, .. } => {
             Some(["PTTL", key.as_str(), "GET", key.as_str()].map(Value::from).into())

@@ -9,7 +9,7 @@ use tokio::{
 
 use crate::{
     backend::redis::protocol::{
-        AdmissionEpoch, FleetKeys, HandedOver, Inspection, InspectionScope, LinkId, Marker,
+        ExpectedMarker, FleetKeys, HandedOver, Inspection, InspectionScope, LinkId, Marker,
         Operation,
         read_keys::{KeyRead, Values},
     },
@@ -22,8 +22,8 @@ pub(super) const UNNUMBERED: u64 = 0;
 #[derive(Clone, Debug)]
 pub(super) enum Request {
     Hello { stale: Vec<LinkId> },
-    Call { operation: Operation, marker_id: AdmissionEpoch, is_mirrored: bool },
-    Batch { operations: Vec<Operation>, marker_id: AdmissionEpoch, is_mirrored: bool },
+    Call { operation: Operation, marker_id: ExpectedMarker, is_mirrored: bool },
+    Batch { operations: Vec<Operation>, marker_id: ExpectedMarker, is_mirrored: bool },
     Inspect { keys: FleetKeys, scope: InspectionScope },
     Mark { keys: FleetKeys, observed: Option<String>, marker: Marker },
     Holder { key: Key, mirror: Option<Key> },

@@ -47,8 +47,8 @@ impl Holder {
         OwnerId::of_bits(fingerprint(&[&self.owner]).into())
     }
 
-    /// Returns the holder's [`identity`](crate::LockerBuilder::identity). It is empty for protocol v1 clients, and
-    /// for other programs that store none, such as `etcdctl lock`.
+    /// Returns the holder's [`identity`](crate::LockerBuilder::identity). It is empty for
+    /// other programs that store none, such as `etcdctl lock`.
     #[must_use]
     pub fn identity(&self) -> &str {
         &self.identity
@@ -62,8 +62,7 @@ impl Holder {
 
     /// Returns how long ago the holder first requested the lock, including its wait, if known.
     ///
-    /// It is unknown for detached and resumed locks, and for those of other programs. It is also
-    /// unknown for protocol v1 clients on Redis, and for clients before 0.1.6 on the other backends.
+    /// It is unknown for detached and resumed locks, and for those of other programs.
     ///
     /// The servers' clocks measure this time. On etcd and on stores that report no time, the clients'
     /// clocks do, so the result includes the offset between the holder's clock and the caller's.

@@ -14,7 +14,7 @@ use crate::runtime::RandomSource;
 ///
 /// On the other backends, an ID consists of 8 random digits, 8 digits for the time of the request in
 /// Unix seconds, the digit `c`, 12 random digits, and 3 digits for the milliseconds. The IDs of
-/// detached and resumed locks, and those of clients before 0.1.6, contain no time.
+/// detached and resumed locks contain no time.
 ///
 /// `Debug` shows only some of the random digits, because the full ID is enough to release the lock.
 // Packed because 16-byte alignment would add padding to every held lock.

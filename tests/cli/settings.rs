@@ -178,9 +178,3 @@ fn max_ttl_caps_the_default_ttl_but_not_an_explicit_one() {
         configured("max_ttl = '9s'", &server.url(), &[command, "--ttl", "10s", "job", "true"], 64);
     }
 }
-
-#[test]
-fn setting_below_named_nodes_names_the_way_out_for_an_existing_fleet() {
-    let output = configured("[named_nodes]\nidentity = 'pod'", "", &["status"], 64);
-    assert!(output.contains("redis:// URL") && output.contains("--from-config"), "{output}");
-}

@@ -2,7 +2,7 @@
 
 use std::{ops::Deref, rc::Rc};
 
-use quorumlock::conformance::internal::Context;
+use quorumlock::internal::conformance::Context;
 
 use crate::stores::{Action, Store};
 

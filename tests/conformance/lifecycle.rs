@@ -4,7 +4,7 @@ use std::pin::pin;
 
 use quorumlock::{
     Locker, LockerBuilder,
-    conformance::internal::{assert_contended, assert_waits, connect, renewed},
+    internal::conformance::{assert_contended, assert_waits, connect, renewed},
 };
 use tokio::time::timeout;
 

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use quorumlock::{
     LockOptions, OwnerId,
-    conformance::internal::{HOUR, SECOND, assert_waits, eventually},
+    internal::conformance::{HOUR, SECOND, assert_waits, eventually},
 };
 use tokio::time::sleep;
 

@@ -25,9 +25,9 @@ mod exits;
 mod misconfigured;
 
 use faulty::Faulty;
-use quorumlock::conformance::{
-    Failure,
-    internal::{LOAD_CASES, basic_cases, concurrently, sequentially},
+use quorumlock::{
+    conformance::Failure,
+    internal::conformance::{LOAD_CASES, basic_cases, concurrently, sequentially},
 };
 use test_support::{self as support, logs};
 

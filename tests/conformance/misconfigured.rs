@@ -2,14 +2,14 @@
 
 use quorumlock::{
     Locker,
-    conformance::internal::{SECOND, eventually},
+    internal::conformance::{SECOND, eventually},
 };
 use tokio::time::Instant;
 
 use crate::support::Server;
 
 async fn assert_lazy_client_waits(url: &str, cause: &str) {
-    let locker = Locker::builder().urls(url).wait(SECOND).connect_lazy().unwrap();
+    let locker = Locker::builder().urls(url).wait_timeout(SECOND).connect_lazy().unwrap();
     let is_named = async || locker.try_acquire("x").await.unwrap_err().to_string().contains(cause);
     eventually(cause, is_named).await;
     let started = Instant::now();

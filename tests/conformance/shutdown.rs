@@ -1,6 +1,6 @@
 //! A shutdown beside work that blocks its thread.
 
-use quorumlock::{LockOptions, Locker, RunError, conformance::internal::assert_contended};
+use quorumlock::{LockOptions, Locker, RunError, internal::conformance::assert_contended};
 
 use crate::support::{blocked::Blocker, timing::MINUTE};
 

@@ -26,7 +26,7 @@ mod builder;
 mod operations;
 mod maintenance;
 mod spare;
-mod compat;
+mod connect_options;
 #[cfg(feature = "cli")]
 mod cli;
 

@@ -15,7 +15,7 @@ pub(crate) const LIMIT: Duration = Duration::from_secs(30);
 pub(crate) const POLL: Duration = Duration::from_millis(100);
 
 pub(crate) fn builder(url: &str) -> LockerBuilder {
-    let builder = Locker::builder().single_node(url).new_fleet().ttl(TTL).max_ttl(TTL);
+    let builder = Locker::builder().urls(url).new_fleet().ttl(TTL).max_ttl(TTL);
     builder.node_timeout(TTL / 4).connect_timeout(2 * PAST_TTL)
 }
 

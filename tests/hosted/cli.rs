@@ -36,7 +36,7 @@ async fn password_may_contain_a_literal_comma() {
     let fleet = Fleet::with_args(4, &["--requirepass", &password]);
     let urls: Vec<String> =
         fleet.iter().map(|server| format!("redis://:{password}@{}", server.addr())).collect();
-    assert_locks_work(builder().single_node(&urls[0])).await;
+    assert_locks_work(builder().urls(&urls[0])).await;
     assert_locks_work(builder().nodes(&urls[1..])).await;
     for nodes in [&urls[0], &urls[1..].join(",")] {
         let output = quorumlock(nodes, &["status"]);

@@ -17,11 +17,11 @@ pub(crate) fn builder() -> LockerBuilder {
         .max_ttl(TTL)
         .node_timeout(TTL / 2)
         .connect_timeout(LIMIT)
-        .wait(LIMIT)
+        .wait_timeout(LIMIT)
 }
 
 pub(crate) fn single(url: impl AsRef<str>) -> LockerBuilder {
-    builder().single_node(url)
+    builder().urls(url.as_ref())
 }
 
 pub(crate) async fn connect_error(builder: LockerBuilder) -> ConnectError {

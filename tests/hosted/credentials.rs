@@ -9,7 +9,7 @@ use std::{
     },
 };
 
-use quorumlock::{Credentials, LockerBuilder, conformance::internal::renewed};
+use quorumlock::{Credentials, LockerBuilder, internal::conformance::renewed};
 use tokio::time::{Instant, sleep};
 
 use crate::{

@@ -26,7 +26,7 @@ async fn first_eviction_under_an_unknown_policy_frees_no_lock() {
     let server = cache();
     let provider = Provider::start(&server, &[NO_POLICY]);
     let settings = || {
-        let builder = Locker::builder().single_node(provider.url()).node_timeout(LIMIT / 10);
+        let builder = Locker::builder().urls(&provider.url()).node_timeout(LIMIT / 10);
         builder.new_fleet().ttl(2 * LIMIT).max_ttl(2 * LIMIT).without_renewal()
     };
     let holder = settings().connect().await.unwrap();

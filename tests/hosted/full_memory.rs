@@ -81,7 +81,7 @@ async fn restart_and_flush_of_a_full_server_cause_a_quarantine() {
     for fault in faults {
         let (server, provider) = start("noeviction");
         provider.set_quirks(&REFUSES_LOADS);
-        let builder = Locker::builder().single_node(provider.url()).ttl(TTL).max_ttl(TTL);
+        let builder = Locker::builder().urls(&provider.url()).ttl(TTL).max_ttl(TTL);
         start_fleet(&provider.url());
         let client = builder.connect_timeout(LIMIT).connect().await.unwrap();
         lock_and_release(&client).await;

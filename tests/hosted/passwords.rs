@@ -1,7 +1,7 @@
 //! Every encoded password authenticates, and no part of a password is printed.
 
 use proptest::{prelude::*, test_runner::TestRunner};
-use quorumlock::{ConnectError, node::redis::RedisNode};
+use quorumlock::{ConnectError, internal::RedisNode};
 use tokio::runtime::Runtime;
 
 use crate::{

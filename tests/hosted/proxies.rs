@@ -25,7 +25,7 @@ const OPTIONAL_INFO_FIELDS: [&str; 9] = [
 
 /// The error from `connect` or from the first acquisition, if either fails.
 async fn first_error(builder: LockerBuilder, timeout: Duration) -> Option<String> {
-    match builder.connect_timeout(timeout).wait(timeout).connect().await {
+    match builder.connect_timeout(timeout).wait_timeout(timeout).connect().await {
         Ok(client) => client.acquire_fenced("a").await.err().map(|error| render(&error)),
         Err(error) => Some(render(&error)),
     }

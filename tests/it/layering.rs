@@ -19,7 +19,7 @@ const BACKENDS: [&str; 4] = [
     "crate::backend::generic",
 ];
 /// The only other modules that may name a backend.
-const MAY_NAME_BACKENDS: [&str; 3] = ["crate::client::builder", "crate::sim", "crate::compat"];
+const MAY_NAME_BACKENDS: [&str; 2] = ["crate::client::builder", "crate::sim"];
 
 #[test]
 fn src_has_at_most_ten_folders() {

@@ -1,19 +1,18 @@
 //! Checks the auto traits of public types and futures, and the redaction of owner IDs.
 
-use std::{ops::ControlFlow, rc::Rc, time::Duration};
+use std::{rc::Rc, time::Duration};
 
 use quorumlock::{
-    AcquireError, AllGuard, ConnectError, Election, ExtendError, FenceConnection, FencedGuard,
-    FencingToken, LeadError, LockGuard, LockOptions, Locker, LockerBuilder, NodeEvents, NodeStatus,
+    AcquireError, AllGuard, ConfigError, ConnectError, Election, ExtendError, FenceConnection,
+    FencedGuard, FencingToken, LeadError, LockGuard, Locker, LockerBuilder, NodeEvents, NodeStatus,
     Once, OnceError, OptionsError, OwnerId, ReleaseError, RunError, Schedule,
     fenced::{
         StaleToken,
         memory::Resources,
         redis::{Fence, FencedScript, WriteError},
     },
-    node::redis::{ConfigError, RedisLink, RedisNode},
+    internal::{RedisLink, RedisNode},
 };
-use tokio::time::sleep;
 
 fn is_shareable<T: Send + Sync + 'static>() {}
 fn is_error<T: std::error::Error + Send + Sync + 'static>() {}
@@ -95,32 +94,6 @@ fn every_scope_is_send(locker: Locker) {
     });
 }
 
-/// A compile-time check of the methods of earlier releases, with borrowed and owned data.
-fn every_released_future_is_send(locker: Locker) {
-    is_send(Locker::connect(["redis://a"]));
-    is_send(Locker::single_node("redis://a"));
-    is_send(locker.acquire_with("a", LockOptions::new()));
-    is_send(async move {
-        let owned = String::new();
-        let body = async |guard: &mut LockGuard| (owned.len(), guard.remaining());
-        locker.with_lock("a", LockOptions::new(), body).await?;
-        let body = async |_: &mut LockGuard| {
-            sleep(Duration::ZERO).await;
-            Ok::<_, &str>(owned.len())
-        };
-        let _outcome = locker.once("a", Duration::MAX, body).await?;
-        let _outcome = locker.once_per("a", Duration::MAX, body).await?;
-        let mut jobs = Vec::new();
-        let lead = locker.lead("a", async move |term: &mut FencedGuard| {
-            jobs.push((owned.clone(), term.token()));
-            sleep(Duration::ZERO).await;
-            ControlFlow::Continue(())
-        });
-        lead.await?;
-        Ok::<_, Box<dyn std::error::Error>>(())
-    });
-}
-
 /// A compile-time check that is never called.
 fn every_local_wait_is_sync(
     locker: &Locker,
@@ -149,10 +122,8 @@ fn every_scope_accepts_local_data(locker: &Locker, guard: &LockGuard, all: &AllG
 
     drop(locker.run("a", async |_| work().await));
     drop(locker.try_run("a", async |_| work().await));
-    drop(locker.with_lock("a", LockOptions::new(), async |_| work().await));
     drop(locker.once("a", Duration::MAX, async |_| work().await));
     drop(locker.once_per("a", Duration::MAX, async |_| work().await));
-    drop(locker.lead("a", async |_| ControlFlow::Break(work().await)));
     drop(locker.lead_with("a", async |_| work().await));
     drop(locker.schedule("a", hourly(), async |_, _| work().await));
     drop(locker.schedule_until("a", hourly(), work(), async |_, _| work().await));
@@ -184,7 +155,6 @@ fn every_check_is_send(transaction: &tokio_postgres::Transaction<'_>) {
 fn all_futures_can_move_between_threads() {
     let _: fn(&Locker, LockerBuilder, LockGuard) = every_future_is_send;
     let _: fn(Locker) = every_scope_is_send;
-    let _: fn(Locker) = every_released_future_is_send;
     let _: fn(&Fence, &FenceConnection, &FencedScript) = every_fenced_future_is_send;
     #[cfg(feature = "postgres")]
     let _: fn(&tokio_postgres::Transaction<'_>) = every_check_is_send;

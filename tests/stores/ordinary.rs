@@ -1,8 +1,7 @@
 //! Ordinary programs with default settings, in virtual time. A new limit must not stop them.
 //!
 //! Each row takes some locks, and then runs every [`Program`] beside them. No row may lose a
-//! lock, or fail a program that works with a released version. This file uses only the API of 0.1.4,
-//! so that it can run on those versions too.
+//! lock, or fail a program that works with a released version.
 
 use std::{convert::Infallible, time::Duration};
 

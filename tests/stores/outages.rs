@@ -17,7 +17,7 @@ use crate::{
 
 async fn patient(model: &Model, ttl: Duration) -> Locker {
     let process = SimCluster::new(1).client();
-    let locker = model.builder_in(&process).ttl(ttl).wait(HOUR).connect().await.unwrap();
+    let locker = model.builder_in(&process).ttl(ttl).wait_timeout(HOUR).connect().await.unwrap();
     sleep(SECOND).await;
     locker
 }
@@ -348,7 +348,7 @@ async fn errors_name_what_happened() {
 async fn lazy_client_waits_out_a_permanent_error() {
     let model = Model::default();
     model.state().outage = Some(Fault::Reject);
-    let locker = Locker::builder().store(model).wait(SECS(20)).connect_lazy().unwrap();
+    let locker = Locker::builder().store(model).wait_timeout(SECS(20)).connect_lazy().unwrap();
     let started = Instant::now();
     let error = locker.acquire("x").await.unwrap_err();
     assert!(error.to_string().contains("HTTP 403") && started.elapsed() > SECS(19), "{error}");

@@ -98,7 +98,7 @@ async fn duplicated_acquisition_conflicts_after_the_release() {
 async fn retry_of_an_unanswered_write_waits_for_the_quarantine() {
     let (model, cluster) = (Model::default(), SimCluster::new(1));
     let (paused, other) = (cluster.client(), cluster.client());
-    let a = model.builder_in(&paused).wait(HOUR).connect().await.unwrap();
+    let a = model.builder_in(&paused).wait_timeout(HOUR).connect().await.unwrap();
     let b = model.builder_in(&other).connect().await.unwrap();
     model.on_next_write("/lock/", Fault::LoseReply);
     let lose_a_holder = async {

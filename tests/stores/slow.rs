@@ -75,7 +75,7 @@ async fn candidate_that_gave_way_returns_even_if_scratch_writes_are_denied() {
 async fn slow_client_frees_its_unconfirmed_lock_and_reports_no_contention() {
     let (model, cluster) = (Model::default(), SimCluster::new(1));
     let slow = model.with_writes(Fault::SlowReply(MS(3_500))).builder_in(&cluster.client());
-    let slow = slow.ttl(MINUTE).wait(SECS(7)).connect().await.unwrap();
+    let slow = slow.ttl(MINUTE).wait_timeout(SECS(7)).connect().await.unwrap();
     // Its place in the queue needs a write, which is fast here.
     model.state().failing = Some(("/wait/", Fault::SlowReply(MS(1))));
     let error = slow.acquire("x").await.unwrap_err();

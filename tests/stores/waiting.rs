@@ -35,7 +35,7 @@ async fn eager_clients_take_turns() {
 async fn crashed_waiters_delay_the_next_holder_once() {
     let (model, cluster) = (Model::default(), SimCluster::new(1));
     let process = cluster.client();
-    let crashing = model.builder_in(&process).wait(HOUR).connect().await.unwrap();
+    let crashing = model.builder_in(&process).wait_timeout(HOUR).connect().await.unwrap();
     let locker = model.builder_in(&cluster.client()).connect().await.unwrap();
     let guard = locker.acquire("x").await.unwrap();
     let waiters = process.run(join_all((0..150).map(|_| crashing.acquire("x"))));

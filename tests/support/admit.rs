@@ -6,10 +6,9 @@ use std::{
 };
 
 use quorumlock::{
-    OwnerId,
-    node::{
-        AdmissionEpoch, FleetKeys, InspectionScope, Link, MarkState, Marker, NodeFailure, NodeName,
-        Operation, Outcome,
+    NodeFailure, OwnerId,
+    internal::{
+        ExpectedMarker, FleetKeys, InspectionScope, Link, MarkState, Marker, Operation, Outcome,
     },
 };
 use tokio::time::timeout;
@@ -22,32 +21,33 @@ const LOAD: InspectionScope = InspectionScope { durability: false, scripts: true
 #[derive(Debug)]
 pub struct Admitted<L> {
     pub link: L,
-    ballot: AdmissionEpoch,
+    marker_id: ExpectedMarker,
 }
 
 impl<L: Link> Admitted<L> {
     /// Loads the scripts and admits the node if necessary.
     pub async fn admit(link: L) -> Self {
-        let ballot = ballot(&link, false).await.expect("admitted");
-        Self { link, ballot }
+        let marker_id = expected_marker(&link, false).await.expect("admitted");
+        Self { link, marker_id }
     }
 
     /// Sets the client identity.
     #[must_use]
-    pub fn called(mut self, identity: &str) -> Self {
-        self.ballot.keys = self.ballot.keys.called(identity);
+    pub fn with_identity(mut self, identity: &str) -> Self {
+        self.marker_id.keys = self.marker_id.keys.with_identity(identity);
         self
     }
 
     /// Admits the node with a new marker ID.
     pub async fn admit_again(&mut self) {
-        let AdmissionEpoch { mark, .. } = ballot(&self.link, true).await.expect("admitted again");
-        self.ballot.mark = mark;
+        let ExpectedMarker { mark, .. } =
+            expected_marker(&self.link, true).await.expect("admitted again");
+        self.marker_id.mark = mark;
     }
 
     /// Loads the scripts. Ignores inspection errors, such as a key of the wrong type.
     pub async fn load_scripts(&self) {
-        Box::pin(self.link.look(&FleetKeys::with_prefix(PREFIX), LOAD, LIMIT)).await.ok();
+        Box::pin(self.link.inspect(&FleetKeys::with_prefix(PREFIX), LOAD, LIMIT)).await.ok();
     }
 
     /// As [`Link::call`], for at most `timeout`.
@@ -56,17 +56,17 @@ impl<L: Link> Admitted<L> {
         operation: &Operation,
         timeout: Duration,
     ) -> impl Future<Output = Outcome> + Send + 'static {
-        let outcome = Box::pin(self.link.call(operation, &self.ballot));
+        let outcome = Box::pin(self.link.call(operation, &self.marker_id));
         async move { within(timeout, outcome).await }
     }
 
-    /// As [`Link::call_together`], for at most `timeout`.
-    pub fn call_together(
+    /// As [`Link::call_batch`], for at most `timeout`.
+    pub fn call_batch(
         &self,
         operations: Vec<Operation>,
         timeout: Duration,
     ) -> impl Future<Output = Result<Vec<Outcome>, NodeFailure>> + Send + 'static {
-        let outcomes = Box::pin(self.link.call_together(operations, &self.ballot));
+        let outcomes = Box::pin(self.link.call_batch(operations, &self.marker_id));
         async move { within(timeout, outcomes).await }
     }
 }
@@ -80,38 +80,41 @@ pub async fn within<T>(
     timeout(limit, asked).await.unwrap_or_else(too_late)
 }
 
-async fn ballot(link: &impl Link, mut must_rewrite: bool) -> Result<AdmissionEpoch, NodeFailure> {
+async fn expected_marker(
+    link: &impl Link,
+    mut must_rewrite: bool,
+) -> Result<ExpectedMarker, NodeFailure> {
     let keys = FleetKeys::with_prefix(PREFIX);
     loop {
-        let inspection = Box::pin(link.look(&keys, LOAD, LIMIT)).await?;
+        let inspection = Box::pin(link.inspect(&keys, LOAD, LIMIT)).await?;
         let before = inspection.marker.as_deref().and_then(Marker::parse);
         let is_of_process = |marker: &&Marker| marker.run_id == inspection.run_id;
         if let Some(marker) = before.as_ref().filter(is_of_process).filter(|_| !must_rewrite) {
-            return Ok(marker.ballot(&keys));
+            return Ok(marker.to_expected(&keys));
         }
         // The floor must never decrease.
         let floor = before.as_ref().map_or(0, |marker| marker.floor);
-        let marker = Marker { floor, ..marker(&inspection.run_id, MarkState::Admitted) };
+        let marker = marker_with_floor(&inspection.run_id, floor);
         must_rewrite = !link.mark(&keys, inspection.marker, marker, LIMIT).await?;
     }
 }
 
+/// Creates an admitted marker for the server process with this run ID.
+pub fn marker_with_floor(run_id: &str, floor: u64) -> Marker {
+    let mut marker = marker(run_id, MarkState::Admitted);
+    marker.floor = floor;
+    marker
+}
+
 /// Creates a marker for the server process with this run ID.
 pub fn marker(run_id: &str, state: MarkState) -> Marker {
-    Marker {
-        id: OwnerId::random().to_string(),
-        state,
-        run_id: run_id.to_owned(),
-        node: NodeName::new("n"),
-        members: "n".to_owned(),
-        max_ttl_ms: 60_000,
-        floor: 0,
-        longest_ttl_ms: Some(60_000),
-        released_max_ttl_ms: None,
-        evicted: None,
-        reign: None,
-        others: Vec::new(),
-    }
+    let id = OwnerId::random();
+    let text = format!(
+        "{id}\nstate: waiting\nrun_id: {run_id}\nnode: n\nmembers: n\nmax_ttl_ms: 60000\nfloor: 0"
+    );
+    let mut marker = Marker::parse(&text).expect("a marker");
+    marker.state = state;
+    marker
 }
 
 impl<L> Deref for Admitted<L> {

@@ -14,8 +14,8 @@ use std::{
 
 use futures::FutureExt;
 use quorumlock::{
-    node::{LinkId, Node},
-    sim::{LinkFaults, SimClient, SimCluster, SimNode},
+    internal::{LinkId, Node, SimNode},
+    sim::{LinkFaults, SimClient, SimCluster},
 };
 
 use super::conformance::World;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorumlock::may_mean_months;
+use quorumlock::internal::may_mean_months;
 
 /// Parses a duration such as `30s`, `1.5h` or `1h30m`. Case is ignored, and the default unit is seconds.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {

@@ -15,7 +15,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     if let Ok(token) = env::var("CONSUL_HTTP_TOKEN") {
         store = store.token(token);
     }
-    let builder = Locker::builder().store(store.build()?).wait(Duration::from_secs(60));
+    let builder = Locker::builder().store(store.build()?).wait_timeout(Duration::from_secs(60));
     // The default TTL of 10 s does not outlast a Consul leader election.
     let locker = builder.ttl(Duration::from_secs(45)).connect().await?;
 

@@ -14,7 +14,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     if let (Ok(user), Ok(password)) = (env::var("ZOOKEEPER_USER"), env::var("ZOOKEEPER_PASSWORD")) {
         store = store.digest(&user, &password);
     }
-    let locker = Locker::builder().store(store).wait(Duration::from_secs(60)).connect().await?;
+    let locker =
+        Locker::builder().store(store).wait_timeout(Duration::from_secs(60)).connect().await?;
 
     println!("acquiring the lock");
     let guard = locker.acquire_fenced("nightly-report").await?;

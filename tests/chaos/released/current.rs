@@ -2,7 +2,3 @@
 
 // `build` exports this function.
 pub(super) use crate::released::conformance::chaos::is_lost;
-
-pub(super) fn with_identity(locker: &crate::Locker, _identity: String) -> crate::Locker {
-    locker.clone()
-}

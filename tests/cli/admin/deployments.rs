@@ -33,7 +33,7 @@ fn json(url: &str, args: &[&str]) -> Value {
 
 async fn assert_lists_and_frees(url: &str) {
     let builder = Locker::builder().urls(url).identity("pod-7").ttl(Duration::from_secs(4));
-    let locker = builder.wait(LIMIT).connect_timeout(LIMIT).connect().await.unwrap();
+    let locker = builder.wait_timeout(LIMIT).connect_timeout(LIMIT).connect().await.unwrap();
     let guard = locker.acquire("job").await.unwrap();
     for args in [&["who", "--json"][..], &["who", "--json", "job"]] {
         let locks = json(url, args);

@@ -2,7 +2,7 @@
 
 use std::{future::poll_fn, task::Poll, time::Duration};
 
-use quorumlock::{Locker, LockerBuilder, NodeState, Once, ResetError};
+use quorumlock::{Locker, LockerBuilder, NodeState, Once, internal::ResetError};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{

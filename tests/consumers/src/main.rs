@@ -21,7 +21,7 @@ async fn main() {
     for (suffix, query) in DEPLOYMENTS {
         #[cfg(feature = "rustls")]
         assert_handshake(&format!("rediss{suffix} URL"), |address| {
-            Locker::builder().single_node(format!("rediss{suffix}://:{PASSWORD}@{address}{query}"))
+            Locker::builder().urls(&format!("rediss{suffix}://:{PASSWORD}@{address}{query}"))
         })
         .await;
 

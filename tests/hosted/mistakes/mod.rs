@@ -17,7 +17,7 @@ use crate::{
 
 /// Unlike `new_fleet()`, these settings do not take over the nodes of another list.
 fn settings() -> LockerBuilder {
-    Locker::builder().node_timeout(SECOND).connect_timeout(LIMIT).wait(LIMIT)
+    Locker::builder().node_timeout(SECOND).connect_timeout(LIMIT).wait_timeout(LIMIT)
 }
 
 fn urls(urls: &str) -> LockerBuilder {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorumlock::ResetError;
+use quorumlock::internal::ResetError;
 use tokio::time::{advance, pause, resume, sleep};
 
 use super::{assert_advises, list, lock, master_with_replicas, urls};

@@ -156,54 +156,6 @@ fn tokens_are_safe_with_reserved_ranges() {
     }
 }
 
-/// Runs an operation of the current scripts for the first attempt, and of an earlier release for the
-/// others.
-fn mixed<A>(
-    node: &mut super::Node,
-    attempt: u8,
-    operation: impl FnOnce(&mut super::Node) -> A,
-) -> A {
-    if attempt > 0 {
-        return operation(node);
-    }
-    let before = *node;
-    node.step = 1;
-    let answer = operation(node);
-    node.step = before.step;
-    node.is_reserved = before.is_reserved && node.fence == before.fence;
-    answer
-}
-
-const MIXED: Protocol = Protocol {
-    acquire: |node, k| mixed(node, k, |node| node.acquire(k)),
-    raise: |node, (k, token)| mixed(node, k, |node| node.raise(&k, token)),
-    repair: |node, (k, token)| mixed(node, k, |node| node.repair(k, token)),
-    ..PRODUCTION
-};
-
-#[test]
-fn tokens_are_safe_beside_an_earlier_release_only_with_the_counter_suffix() {
-    let variant = Variant {
-        step: 2,
-        counters_vanish: true,
-        faults: 1,
-        ..Variant::with("M1 mixed releases", MIXED)
-    };
-    holds::<1, 3>(variant, 1);
-    // A batch on a single server issues a token whose counter vanishes at once.
-    holds::<1, 3>(Variant { faults: 3, ..variant }, 0);
-    holds_at_max_depth(variant, 0);
-    let acquire = |node: &mut super::Node, k| {
-        let granted = (MIXED.acquire)(node, k);
-        node.is_reserved = true;
-        granted
-    };
-    breaks::<1, 3>(
-        Variant { name: "M2 no suffix", protocol: Protocol { acquire, ..MIXED }, ..variant },
-        0,
-    );
-}
-
 #[test]
 #[ignore = "slow"]
 fn fast_path_requires_reserved_range() {

@@ -38,9 +38,6 @@ pub(crate) struct Counters<Owner> {
     pub(crate) fence: Option<u64>,
     pub(crate) max: u64,
     pub(crate) floor: u64,
-    /// Whether `max` covers the counter's whole step. Current scripts store the counter in a format
-    /// that earlier releases cannot increment, because it does not.
-    pub(crate) is_reserved: bool,
     /// `max` is rounded up to a multiple of this. It is 1 for the current scripts, and 64 for earlier
     /// releases.
     pub(crate) step: u64,
@@ -55,8 +52,7 @@ impl<Owner: PartialEq> Counters<Owner> {
     /// Whether the next grant only increments the counter, without updating its TTL or `max`.
     pub(crate) fn goes_on(&self) -> bool {
         let in_step = |fence: &u64| fence.checked_rem(self.step) != Some(0);
-        self.is_reserved
-            && self.fence.filter(in_step).is_some_and(|fence| (self.floor..LIMIT).contains(&fence))
+        self.fence.filter(in_step).is_some_and(|fence| (self.floor..LIMIT).contains(&fence))
     }
 
     /// Grants the lock with a new largest token. Returns `None` if another owner holds it.
@@ -103,7 +99,7 @@ impl<Owner: PartialEq> Counters<Owner> {
     }
 
     fn set_fence(&mut self, number: u64) {
-        (self.fence, self.is_reserved) = (Some(number), true);
+        self.fence = Some(number);
         self.max = self.max.max(ahead(number, self.step));
     }
 
@@ -151,7 +147,7 @@ mod tests {
 
     /// Creates a node whose `max` is not rounded up.
     fn node(lock: Option<char>, fence: Option<u64>, max: u64, floor: u64) -> Node {
-        Node { lock, fence, max, floor, is_reserved: true, step: 1 }
+        Node { lock, fence, max, floor, step: 1 }
     }
 
     #[test]

@@ -70,14 +70,8 @@ impl<const N: usize, const K: usize> State<N, K> {
         let with = [Exchange { acquires, ..Exchange::default() }; K];
         let nodes = counters.map(|number| {
             let fence = (number > 0).then_some(number);
-            let node = Node {
-                lock: None,
-                fence,
-                max: number.next_multiple_of(step),
-                floor: 0,
-                is_reserved: true,
-                step,
-            };
+            let node =
+                Node { lock: None, fence, max: number.next_multiple_of(step), floor: 0, step };
             Server { node, disk: node, is_down: false, with }
         });
         Self { nodes, attempts: [Progress::default(); K], faults }
@@ -123,10 +117,7 @@ impl<const N: usize, const K: usize> State<N, K> {
     /// Checks that each node's `max` covers its counter's reserved range.
     pub(super) fn is_ahead(&self) -> bool {
         let mut nodes = self.nodes.iter().flat_map(|server| [server.node, server.disk]);
-        nodes.all(|node| {
-            let step = if node.is_reserved { node.step } else { 1 };
-            node.fence.is_none_or(|fence| node.max >= ahead(fence, step))
-        })
+        nodes.all(|node| node.fence.is_none_or(|fence| node.max >= ahead(fence, node.step)))
     }
 }
 

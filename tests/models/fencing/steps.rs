@@ -353,7 +353,7 @@ impl<const N: usize, const K: usize> Search<N, K> {
         let back = self.variant.crash?.back;
         let server = &mut state.nodes[n];
         let step = server.node.step;
-        let empty = Node { lock: None, fence: None, max: 0, floor: 0, is_reserved: true, step };
+        let empty = Node { lock: None, fence: None, max: 0, floor: 0, step };
         let kept = if is_empty { empty } else { server.disk };
         if kept == server.node {
             return None;

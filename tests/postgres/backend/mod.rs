@@ -53,7 +53,7 @@ fn builder(url: &str) -> LockerBuilder {
         .new_fleet()
         .ttl(60 * SECOND)
         .max_ttl(60 * SECOND)
-        .wait(LIMIT)
+        .wait_timeout(LIMIT)
         .connect_timeout(LIMIT)
         .dedicated_thread()
 }

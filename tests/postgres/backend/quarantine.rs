@@ -405,12 +405,12 @@ async fn read_only_role_cannot_change_the_quarantine() {
 #[cfg(feature = "cli")]
 #[tokio::test]
 async fn operator_shortens_a_long_quarantine_unless_a_long_lock_is_held() {
-    use quorumlock::AdmitError;
+    use quorumlock::internal::AdmitError;
 
     let server = Postgres::start();
     assert_eq!(default(&server).prepare_admit().await.unwrap_err(), AdmitError::NoFleet);
     let locker = default(&server).new_fleet().max_ttl(60 * SECOND).connect().await.unwrap();
-    let guard = locker.acquire_with("long", ttl(60)).await.unwrap();
+    let guard = locker.with_options(ttl(60)).acquire("long").await.unwrap();
     server.sql("DELETE FROM quorumlock.marker; SELECT quorumlock.quarantine_ms(true)");
     eventually("a quarantine", || is_quarantined(&locker)).await;
     let held = AdmitError::Held { lock: Some("long".to_owned()), ttl: 60 * SECOND };

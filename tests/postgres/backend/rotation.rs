@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use quorumlock::{Credentials, conformance::internal::renewed};
+use quorumlock::{Credentials, internal::conformance::renewed};
 
 use super::*;
 use crate::support::timing::MS;

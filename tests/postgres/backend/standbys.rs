@@ -131,7 +131,7 @@ async fn unresponsive_standby_is_reported_until_the_failover() {
     let replication = Proxy::start(primary.port());
     let standby = Postgres::standby_of(replication.port());
     let url = url_of_both(primary.port(), standby.port());
-    let locker = builder(&url).ttl(3 * SECOND).wait(3 * LIMIT).connect().await.unwrap();
+    let locker = builder(&url).ttl(3 * SECOND).wait_timeout(3 * LIMIT).connect().await.unwrap();
     locker.acquire("a").await.unwrap().release().await.unwrap();
 
     replication.hold();

@@ -128,7 +128,8 @@ async fn probe_may_take_the_node_timeout() {
 #[tokio::test]
 async fn candidate_whose_grants_are_unusable_gives_way() {
     let (server, standby) = start().await;
-    let slow = builder(&server.tcp_url()).identity("slow").wait(HOUR).connect().await.unwrap();
+    let slow =
+        builder(&server.tcp_url()).identity("slow").wait_timeout(HOUR).connect().await.unwrap();
     // Each reply arrives after the client's validity has ended, but the server keeps the lease.
     on_write(
         &server,
@@ -170,7 +171,7 @@ async fn long_outage_causes_at_most_three_connections_per_second() {
     let server = Postgres::start();
     let proxy = Proxy::start(server.port());
     // The client runs on this runtime, so that it follows the test's clock.
-    let builder = builder(&url_of(proxy.port())).runtime(Handle::current()).wait(HOUR);
+    let builder = builder(&url_of(proxy.port())).runtime(Handle::current()).wait_timeout(HOUR);
     let locker = builder.connect().await.unwrap();
     let names: Vec<String> = (0..40).map(|index: u32| index.to_string()).collect();
     let guards = try_join_all(names.iter().map(|name| locker.acquire(name))).await.unwrap();

@@ -32,74 +32,63 @@ async fn warnings(locker: &Locker) -> String {
 }
 
 #[tokio::test]
-async fn owner_upgrades_under_load_from_revision_1() {
-    upgrade_while_another_role_works(REVISION_1).await;
+async fn only_the_owner_upgrades_revision_1() {
+    only_the_owner_upgrades(REVISION_1).await;
 }
 
 #[tokio::test]
-async fn owner_upgrades_revision_2_under_load() {
-    upgrade_while_another_role_works(REVISION_2).await;
+async fn only_the_owner_upgrades_revision_2() {
+    only_the_owner_upgrades(REVISION_2).await;
 }
 
-async fn upgrade_while_another_role_works(revision: &str) {
+async fn only_the_owner_upgrades(revision: &str) {
     let server = Postgres::start();
     let url = install(&server, revision);
-    let app = builder(&url).ttl(10 * SECOND).connect().await.unwrap();
-    let held = app.acquire_with("held", ttl(50).without_renewal()).await.unwrap();
-    assert!(!is_upgraded(&server) && warnings(&app).await.contains("outdated"));
+    // The calls of a released client.
+    server.sql("SET ROLE app; SELECT quorumlock.quarantine_ms(true)");
+    let acquire =
+        "SELECT quorumlock.acquire('quorumlock:lock:held', md5('')::uuid, '', 50000, false, NULL)";
+    assert!(server.sql(&format!("SET ROLE app; {acquire}")).starts_with("granted"));
 
-    let is_done = std::cell::Cell::new(false);
-    let load = join_all((0..8).map(async |index: u32| {
-        let mut previous = None;
-        while !is_done.get() {
-            let guard = app.acquire_fenced(&(index % 4).to_string()).await.unwrap();
-            assert!(previous.replace(guard.token()) < Some(guard.token()));
-            guard.release().await.unwrap();
-        }
-    }));
-    let upgrade = async {
-        // A superuser's client must not leave objects that belong to the superuser.
-        let _superuser = builder(&server.tcp_url()).ttl(SECOND).connect().await.unwrap();
-        eventually("the upgrade", || is_upgraded(&server)).await;
-        is_done.set(true);
-    };
-    tokio::join!(load, upgrade);
+    assert_refused(builder(&url), "quorumlock schema --upgrade").await;
+    let observer = builder(&url).inspect_only().connect().await.unwrap();
+    let problems = observer.diagnose().await.remove(0).problems.join("\n");
+    assert!(!observer.is_ready() && problems.contains("outdated"), "{problems}");
+    let observer = builder(&url_as("owner", &server)).inspect_only().connect().await.unwrap();
+    assert!(warnings(&observer).await.contains("outdated") && !is_upgraded(&server));
+
+    // A superuser's client must not leave objects that belong to the superuser.
+    let _superuser = builder(&server.tcp_url()).ttl(SECOND).connect().await.unwrap();
+    assert!(is_upgraded(&server));
     let owners = "SELECT DISTINCT proowner::regrole FROM pg_proc WHERE pronamespace = 'quorumlock'::regnamespace";
     assert_eq!(server.sql(owners), "owner");
     assert_eq!(server.sql("SELECT quorumlock.length_ms(0) > 10000"), "t", "the held lock counts");
-    assert!(!warnings(&app).await.contains("outdated"));
-    held.release().await.unwrap();
 
-    // The calls of a released client, which has only the privileges of revision 1.
-    server
-        .sql("SET ROLE app; SELECT quorumlock.acquire('a', md5('')::uuid, '', 60000, false, NULL)");
-    server.sql("CHECKPOINT");
-    server.crash();
-    server.restart();
-    let left: u64 =
-        server.sql("SET ROLE app; SELECT quorumlock.quarantine_ms(true)").parse().unwrap();
-    assert!(left > 50_000, "{left}");
-    assert!(is_quarantined(&connect_despite_quarantine(builder(&url)).await));
+    let app = builder(&url).connect().await.unwrap();
+    assert!(app.try_acquire("held").await.unwrap_err().is_contended());
+    assert!(!warnings(&app).await.contains("outdated"));
     Postgres::dump(&url, &[]);
 }
 
 #[tokio::test]
 async fn revision_2_is_upgraded_despite_a_publication_and_keeps_its_tickets() {
     let server = Postgres::start();
-    let app = builder(&install(&server, REVISION_2)).connect().await.unwrap();
+    let url = install(&server, REVISION_2);
     server.sql("CREATE PUBLICATION everything FOR ALL TABLES");
+    let as_owner = async || builder(&url_as("owner", &server)).connect().await.unwrap();
+    let owner = as_owner().await;
+    let ticket = owner.acquire("a").await.unwrap().detach(HOUR).await.unwrap();
+    owner.shutdown().await;
+
+    // A released script replaces the functions with those of revision 2.
     let released_upgrade = &REVISION_2[REVISION_2.find("-- Revision 2").unwrap()
         ..REVISION_2.rfind("UPDATE quorumlock.admission").unwrap()];
-    for name in ["upgrade", "upgrade after a released script has replaced the functions"] {
-        let ticket = app.acquire(name).await.unwrap().detach(HOUR).await.unwrap();
-        assert!(warnings(&app).await.contains("two holders"), "{name}");
-        let owner = builder(&url_as("owner", &server)).connect().await.unwrap();
-        eventually(name, || is_upgraded(&server)).await;
-        owner.shutdown().await;
-        drop(app.resume(&ticket).await.unwrap());
-        server.sql(&format!("SET ROLE owner; {released_upgrade}"));
-    }
+    server.sql(&format!("SET ROLE owner; {released_upgrade}"));
     assert_queue_works(&server, "released functions");
+    assert_refused(builder(&url), "two holders").await;
+
+    as_owner().await.shutdown().await;
+    drop(builder(&url).connect().await.unwrap().resume(&ticket).await.unwrap());
 }
 
 #[tokio::test]
@@ -111,44 +100,26 @@ async fn unused_revision_2_is_quarantined() {
 }
 
 #[tokio::test]
-async fn client_of_revision_1_distrusts_a_schema_that_replaces_it() {
-    let server = Postgres::start();
-    let app = builder(&install_revision_1(&server)).connect().await.unwrap();
-    let grants: String = documented_grants().collect();
-    server.sql(&format!("DROP SCHEMA quorumlock CASCADE; {POSTGRES_SCHEMA} {grants}"));
-    // Each probe that finds no quarantine ends with this query.
-    let checked = format!(
-        "SELECT count(*) FROM pg_stat_activity WHERE usename = 'app'
-        AND query LIKE '%synchronous_standby_names%' AND query_start > '{}'",
-        server.sql("SELECT now()")
-    );
-    eventually("a probe", || is_quarantined(&app) || server.sql(&checked) != "0").await;
-    assert!(app.try_acquire("a").await.unwrap_err().to_string().contains("quarantined"));
-}
-
-#[tokio::test]
-async fn role_that_cannot_upgrade_gets_the_full_quarantine_which_the_upgrade_keeps() {
+async fn upgrade_keeps_the_full_quarantine_of_revision_1() {
     let server = Postgres::start();
     let url = install_revision_1(&server);
-    let connect = async || builder(&url).ttl(SECOND).max_ttl(SECOND).connect().await.unwrap();
-    assert_eq!(run_once(&connect().await).await, Once::Ran(()));
+    server.sql("SELECT quorumlock.quarantine_ms(true)");
     server.sql("CHECKPOINT");
     server.crash();
     server.restart();
-    let error = connect().await.try_acquire("a").await.unwrap_err().to_string();
-    assert!(error.contains("upgrade the schema") && quarantine(&server) > 30, "{error}");
+    assert!(quarantine(&server) > 30);
     for _ in 0..2 {
         server.sql(&format!("SET ROLE owner; {POSTGRES_UPGRADE}"));
-        assert!(is_quarantined(&connect().await) && quarantine(&server) > 30);
+        let app = connect_despite_quarantine(builder(&url).ttl(SECOND).max_ttl(SECOND)).await;
+        assert!(is_quarantined(&app) && quarantine(&server) > 30);
     }
 }
 
 #[tokio::test]
-async fn empty_revision_1_is_explained_or_repaired() {
+async fn owner_repairs_an_empty_revision_1() {
     let server = Postgres::start();
-    let url = install_revision_1(&server);
+    install_revision_1(&server);
     server.sql("TRUNCATE quorumlock.settings, quorumlock.marker");
-    assert_refused(builder(&url), "quorumlock.settings is empty").await;
     let owner = connect_despite_quarantine(builder(&url_as("owner", &server))).await;
     assert!(is_quarantined(&owner));
 }
@@ -158,7 +129,8 @@ async fn half_restored_schema_is_not_upgraded() {
     let server = Postgres::start();
     server
         .sql(&format!("{REVISION_1}; ALTER TABLE quorumlock.records DROP CONSTRAINT records_pkey"));
-    builder(&server.tcp_url()).connect().await.unwrap().shutdown().await;
+    let error = builder(&server.tcp_url()).connect_timeout(SECOND).connect().await.unwrap_err();
+    assert!(error.to_string().contains("restored completely"), "{error}");
     assert!(!is_upgraded(&server));
 
     server.sql(&format!("DROP SCHEMA quorumlock CASCADE; {REVISION_2}"));
@@ -169,17 +141,19 @@ async fn half_restored_schema_is_not_upgraded() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
-async fn blocked_upgrade_does_not_block_locks() {
+async fn upgrade_that_a_dump_blocks_is_retried() {
     let server = Postgres::start();
     install_revision_1(&server);
     let dump = server.connect().await;
     dump.batch_execute("BEGIN; TABLE quorumlock.locks").await.unwrap();
-    let locker = builder(&url_as("owner", &server)).connect().await.unwrap();
-    assert_eq!(run_once(&locker).await, Once::Ran(()));
-    assert!(!is_upgraded(&server));
+    let locker = builder(&url_as("owner", &server)).connect_lazy().unwrap();
+    let is_blocked = || locker.nodes()[0].state.to_string().contains("cannot upgrade the schema");
+    eventually("a failed upgrade", is_blocked).await;
+    assert!(!is_upgraded(&server) && locker.try_acquire("a").await.unwrap_err().is_retryable());
+
     drop(dump);
-    eventually("the upgrade", || is_upgraded(&server)).await;
+    assert_eq!(run_once(&locker).await, Once::Ran(()));
+    assert!(is_upgraded(&server));
 }
 
 #[tokio::test]
@@ -238,9 +212,8 @@ async fn publications_prevent_automatic_changes() {
         server.sql("DROP PUBLICATION everything; DROP SCHEMA quorumlock");
     }
     server.sql(&format!("{REVISION_1}; CREATE PUBLICATION some_tables FOR TABLE quorumlock.locks"));
-    let locker = connect(server.port()).await;
-    assert_eq!(run_once(&locker).await, Once::Ran(()));
-    assert!(!is_upgraded(&server) && warnings(&locker).await.contains("some_tables"));
+    assert_refused(builder(&server.tcp_url()), "publication some_tables").await;
+    assert!(!is_upgraded(&server));
 }
 
 #[tokio::test]
@@ -316,4 +289,12 @@ async fn upgrade_repairs_a_queue_with_a_corrupt_sequence() {
         }
         Postgres::dump(&url, &[]);
     }
+}
+
+#[tokio::test]
+async fn running_client_upgrades_a_restored_revision_2() {
+    let server = Postgres::start();
+    let _locker = connect(server.port()).await;
+    server.sql(&format!("DROP SCHEMA quorumlock CASCADE; {REVISION_2}"));
+    eventually("the upgrade", || is_upgraded(&server)).await;
 }

@@ -119,7 +119,7 @@ async fn acquire_hold_and_release_have_spans() {
     let subscriber = Registry::default().with(spans.clone()).with(library);
     let _listens = tracing::subscriber::set_default(subscriber);
     let fleet = Fleet::start(1);
-    let builder = Locker::builder().single_node(fleet[0].url()).new_fleet();
+    let builder = Locker::builder().urls(&fleet[0].url()).new_fleet();
     let locker = builder.connect().await.unwrap();
     locker.acquire("orders:42").await.unwrap().release().await.unwrap();
     assert_eq!(*spans.0.lock().unwrap(), ["acquire", "hold", "hold/release"]);

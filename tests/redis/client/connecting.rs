@@ -9,9 +9,8 @@ use std::{
 };
 
 use quorumlock::{
-    ConnectError, Locker, NodeOutcome, NodeReports,
+    ConfigError, ConnectError, Locker, NodeFailure, NodeOutcome, NodeReports,
     fred::types::config::{Config, Server as FredServer, ServerConfig},
-    node::{NodeFailure, redis::ConfigError},
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -186,7 +185,7 @@ async fn web_server_is_rejected_and_unresponsive_server_counts_as_down() {
         let builder = || builder().connect_timeout(CONNECT);
         let called = Instant::now();
         let among = builder().nodes([fleet[0].url(), url.clone(), fleet[1].url()]).connect().await;
-        let alone = builder().single_node(url).connect().await.unwrap_err();
+        let alone = builder().urls(&url).connect().await.unwrap_err();
         assert!(called.elapsed() < LIMIT, "{:?}", called.elapsed());
         if manner == Manner::SpeaksHttp {
             assert_unfit(&among.unwrap_err(), &addr, "not a Redis or Valkey server");
@@ -226,7 +225,7 @@ async fn connection_closed_during_the_handshake_suggests_an_unsupported_proxy() 
         }
     });
     for url in [format!("redis://{addr}"), format!("redis://:secret@{addr}")] {
-        let builder = || builder().connect_timeout(CONNECT).single_node(&url);
+        let builder = || builder().connect_timeout(CONNECT).urls(&url);
         let error = builder().connect().await.unwrap_err().to_string();
         assert!(error.contains("unsupported proxy"), "{error}");
         let locker = builder().connect_lazy().unwrap();
@@ -306,7 +305,7 @@ async fn inspection_that_outlasts_the_node_timeout_does_not_fail_the_first_lock(
     let proxy = crate::support::Proxy::start(server.port());
     proxy.delay(Duration::from_millis(100));
     let builder = Locker::builder().new_fleet().node_timeout(Duration::from_secs(1));
-    let builder = builder.connect_timeout(Duration::from_secs(30)).single_node(proxy.url());
+    let builder = builder.connect_timeout(Duration::from_secs(30)).urls(&proxy.url());
     let locker = builder.connect().await.unwrap();
     assert!(locker.is_ready(), "{locker:?}");
     drop(locker.try_acquire("r").await.unwrap());

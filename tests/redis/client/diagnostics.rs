@@ -2,7 +2,7 @@
 
 use std::{sync::LazyLock, thread, time::Duration};
 
-use quorumlock::{AcquireError, LockOptions, Locker, ReleaseError, RunError, WithLockError};
+use quorumlock::{AcquireError, LockOptions, Locker, ReleaseError, RunError};
 use tokio::{
     runtime::{Builder, Runtime},
     sync::OnceCell,
@@ -28,7 +28,7 @@ fn runtime() -> Runtime {
 #[test]
 fn client_fails_fast_after_runtime_shutdown() {
     let server = Server::start();
-    let quick = || Locker::builder().new_fleet().single_node(server.url());
+    let quick = || Locker::builder().new_fleet().urls(&server.url());
     // Cover a voting node and a node that is quarantined when the runtime shuts down.
     for builder in [quick(), quick().key_prefix("new:").existing_fleet()] {
         let locker = runtime().block_on(connect_despite_quarantine(builder));
@@ -77,7 +77,7 @@ static SHARED: OnceCell<Locker> = OnceCell::const_new();
 /// Returns a shared client whose runtime outlives individual tests.
 async fn shared(url: &str) -> &'static Locker {
     let connect = async || {
-        let connecting = builder().single_node(url).connect();
+        let connecting = builder().urls(url).connect();
         FOR_ALL_TESTS.spawn(connecting).await.unwrap().unwrap()
     };
     SHARED.get_or_init(connect).await
@@ -105,7 +105,7 @@ fn client_can_be_shared_across_runtimes() {
 #[tokio::test]
 async fn error_message_includes_its_cause_once() {
     let server = Server::start();
-    let builder = || Locker::builder().new_fleet().single_node(server.url());
+    let builder = || Locker::builder().new_fleet().urls(&server.url());
     let error = builder().ttl(Duration::ZERO).connect().await.unwrap_err().to_string();
     assert_eq!(error.matches("TTL 0ns").count(), 1, "{error}");
     let locker = builder().connect().await.unwrap();
@@ -119,7 +119,7 @@ async fn error_message_includes_its_cause_once() {
         locker.with_options(once).run("r", async |_| Ok::<_, RunError>(())).await.unwrap_err();
     assert_eq!(error.to_string().matches("held by this client").count(), 1, "{error}");
     server.del(&key("r"));
-    let error = WithLockError::Release { value: (), error: guard.release().await.unwrap_err() };
+    let error = guard.release().await.unwrap_err();
     assert_eq!(error.to_string().matches("no such key").count(), 1, "{error}");
 }
 

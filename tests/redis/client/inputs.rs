@@ -5,7 +5,7 @@ use std::{error::Error, time::Duration};
 use quorumlock::{
     AcquireError, ConnectError, ExtendError, LockOptions, Locker, LockerBuilder, OptionsError,
     fred::types::config::Config,
-    node::{Node, redis::RedisNode},
+    internal::{Node, RedisNode},
 };
 
 use crate::support::{
@@ -79,7 +79,7 @@ async fn invalid_builder_options_open_no_connection() {
     ];
     let server = Server::start();
     for (set, named) in cases {
-        let error = set(Locker::builder().single_node(server.url())).connect().await.unwrap_err();
+        let error = set(Locker::builder().urls(&server.url())).connect().await.unwrap_err();
         let ConnectError::Options(error) = error else { panic!("{error:?}") };
         assert_names(&error, named);
     }
@@ -119,7 +119,7 @@ async fn errors_do_not_show_passwords() {
     let url = format!("redis://:hunter2@{}", server.addr());
     assert_keeps_secret(&all_text(&Locker::open(&url).await.unwrap_err()));
     server.kill();
-    let down = Locker::builder().new_fleet().single_node(&url).connect_timeout(MS(300));
+    let down = Locker::builder().new_fleet().urls(&url).connect_timeout(MS(300));
     assert_keeps_secret(&all_text(&down.connect().await.unwrap_err()));
 }
 
@@ -127,7 +127,7 @@ async fn errors_do_not_show_passwords() {
 async fn connected_client_does_not_show_passwords() {
     let server = Server::with_args(&["--requirepass", PASSWORD]);
     let url = format!("redis://:hunter2@{}", server.addr());
-    let builder = Locker::builder().new_fleet().single_node(&url);
+    let builder = Locker::builder().new_fleet().urls(&url);
     let configs = Locker::builder().fred_configs([Config::from_url(URL_WITH_PASSWORD).unwrap()]);
     assert_keeps_secret(&format!("{builder:?} {configs:?}"));
     let node = RedisNode::from_url(&url, LIMIT).unwrap();

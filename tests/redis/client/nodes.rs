@@ -72,7 +72,7 @@ async fn attached_replicas_are_reported_with_one_warning() {
 #[ignore = "slow"]
 async fn busy_node_reports_failed_inspection() {
     let server = Server::with_args(&["--lua-time-limit", "50"]);
-    let locker = builder().single_node(server.url()).connect().await.unwrap();
+    let locker = builder().urls(&server.url()).connect().await.unwrap();
     eventually("its vote", LIMIT, || all_vote(&locker));
     let _busy = server.send(&["EVAL", "while true do end", "0"]);
     // Inspection runs every 5 s.

@@ -16,7 +16,7 @@ use crate::{
 const TTL: Duration = Duration::from_secs(2);
 
 fn builder(server: &Server) -> LockerBuilder {
-    Locker::builder().new_fleet().ttl(TTL).node_timeout(TTL.div_f32(2.0)).single_node(server.url())
+    Locker::builder().new_fleet().ttl(TTL).node_timeout(TTL.div_f32(2.0)).urls(&server.url())
 }
 
 fn multi_thread(workers: usize) -> Runtime {
@@ -139,7 +139,7 @@ fn lost_token_is_cancelled_at_expiry_after_the_clients_runtime_has_ended() {
 #[test]
 fn acquire_in_flight_returns_when_the_clients_runtime_ends() {
     let (server, home, other) = (Server::start(), multi_thread(1), multi_thread(1));
-    let connect = builder(&server).wait(Duration::MAX).connect();
+    let connect = builder(&server).wait_timeout(Duration::MAX).connect();
     let locker = home.block_on(connect).unwrap();
     server.freeze();
     let client = locker.clone();

@@ -31,7 +31,7 @@ fn has_no_tasks() -> bool {
 async fn shutdown_that_is_polled_once_closes_the_sentinel_connections() {
     let master = Server::start();
     let sentinels = MockSentinels::start(master.port());
-    let locker = builder().single_node(sentinels.url()).connect().await.unwrap();
+    let locker = builder().urls(&sentinels.url()).connect().await.unwrap();
     assert_ne!(sentinels.connections(), 0);
 
     assert!(give_up_after(1, locker.shutdown()).await.is_none());

@@ -166,7 +166,7 @@ async fn try_run_skips_beside_a_holder_that_a_failed_node_hides() {
 #[tokio::test(start_paused = true)]
 async fn throttled_waiters_report_an_outage_and_not_a_holder() {
     let cluster = new_cluster(3);
-    let (_, locker) = process_with(&cluster, new_fleet().wait(MS(100))).await;
+    let (_, locker) = process_with(&cluster, new_fleet().wait_timeout(MS(100))).await;
     cluster.crash(0);
     sleep(MS(10)).await;
     cluster.freeze(1);

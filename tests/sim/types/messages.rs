@@ -199,7 +199,7 @@ async fn debug_output_of_errors_is_their_message() {
 async fn lock_that_expires_during_acquisition_names_the_limit() {
     let cluster = new_cluster(3);
     let (process, locker) =
-        process_with(&cluster, new_fleet().wait(MS(0)).node_timeout(MS(120))).await;
+        process_with(&cluster, new_fleet().wait_timeout(MS(0)).node_timeout(MS(120))).await;
     set_round_trip(&cluster, &process, 100);
     let limited = |max_hold| locker.with_options(LockOptions::new().max_hold(max_hold));
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorumlock::{AdmitError, LockerBuilder, store::StoreError};
+use quorumlock::{LockerBuilder, internal::AdmitError, store::StoreError};
 
 use super::*;
 use crate::support::{

@@ -135,7 +135,6 @@ async fn each_version_and_each_quarantine_is_timed_separately() {
 
 #[tokio::test]
 async fn documented_statement_ends_one_quarantine() {
-    // Runbooks contain this statement from the manual of 0.1.4.
     let remedy = include_str!("end_quarantine.sql");
     let remedy = format!("SET sql_safe_updates = 1; {remedy}");
     let (server, mut probe) = (used(MySql::start()), Probe::default());

@@ -1,7 +1,7 @@
 //! A store with the settings of a sqlx pool.
 
 use futures::{TryFutureExt, future::join_all};
-use quorumlock::conformance::internal::{eventually, renewed};
+use quorumlock::internal::conformance::{eventually, renewed};
 use sqlx::{
     Executor,
     mysql::{MySqlConnectOptions, MySqlPoolOptions, MySqlSslMode},

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use quorumlock::{
-    OwnerId,
-    node::{
-        AdmissionEpoch, Answer, FleetKeys, InspectionScope, Link, MarkState, Marker, Node,
-        NodeFailure, Operation, Server,
+    Answer, NodeFailure, OwnerId,
+    internal::{
+        ExpectedMarker, FleetKeys, InspectionScope, Link, MarkState, Node, Operation, Server,
     },
 };
 
@@ -21,7 +20,7 @@ const SCOPE: InspectionScope = InspectionScope { durability: false, scripts: fal
 
 pub async fn grant_requires_admission(world: &impl World) {
     let (link, owner) = (connect(world).await, OwnerId::random());
-    let none = AdmissionEpoch::none(&FleetKeys::with_prefix(PREFIX));
+    let none = ExpectedMarker::none(&FleetKeys::with_prefix(PREFIX));
     let asked = link.link.call(&acquire(owner, LONG), &none);
     assert_not_admitted(&within(SOON, asked).await);
     assert_eq!(world.get(KEY), None);
@@ -64,7 +63,7 @@ pub async fn extend_and_release_need_no_admission(world: &impl World) {
 pub async fn marker_write_is_a_compare_and_swap(world: &impl World) {
     let link = world.node().connect(&[]).await.expect("a connection");
     let at = FleetKeys::with_prefix(PREFIX);
-    let inspection = link.look(&at, SCOPE, SOON).await.expect("a reply");
+    let inspection = link.inspect(&at, SCOPE, SOON).await.expect("a reply");
     assert_eq!(inspection.marker, None);
     let first = marker(&inspection.run_id, MarkState::Waiting);
     let seen = Some("another".to_owned());
@@ -72,13 +71,14 @@ pub async fn marker_write_is_a_compare_and_swap(world: &impl World) {
     assert_eq!(link.mark(&at, None, first.clone(), SOON).await, Ok(true));
     assert_eq!(world.get(MARKER), Some(first.to_string()));
     // The marker ID matches, but the rest of the marker does not.
-    let raised = Marker { max_ttl_ms: 77, ..first.clone() };
+    let mut raised = first.clone();
+    raised.max_ttl_ms = 77;
     let seen = Some(raised.to_string());
     assert_eq!(link.mark(&at, seen, raised, SOON).await, Ok(false));
     let second = marker(&inspection.run_id, MarkState::Waiting);
     assert_eq!(link.mark(&at, None, second.clone(), SOON).await, Ok(false));
     assert_eq!(link.mark(&at, Some(first.to_string()), second.clone(), SOON).await, Ok(true));
-    let inspection = link.look(&at, SCOPE, SOON).await.expect("a reply");
+    let inspection = link.inspect(&at, SCOPE, SOON).await.expect("a reply");
     assert_eq!(inspection.marker, Some(second.to_string()));
     assert_eq!(world.pttl(MARKER), -1, "a marker does not expire");
 }
@@ -91,8 +91,8 @@ pub async fn quarantine_progress_is_stored_per_marker(world: &impl World) {
     assert_eq!(link.mark(&at, None, waiting.clone(), SOON).await, Ok(true));
     let kept = format!("{} {run_id} 4321", waiting.id);
     let keep = Operation::Remember { key: at.waited.clone(), text: kept, ttl_ms: ms(LONG) };
-    assert_eq!(link.call(&keep, &AdmissionEpoch::none(&at)).await, Ok(Answer::Done));
-    let waited = async || link.look(&at, SCOPE, SOON).await.expect("a reply").waited;
+    assert_eq!(link.call(&keep, &ExpectedMarker::none(&at)).await, Ok(Answer::Done));
+    let waited = async || link.inspect(&at, SCOPE, SOON).await.expect("a reply").waited;
     assert_eq!(waited().await, Duration::from_millis(4_321));
     let other = marker(&run_id, MarkState::Waiting);
     let seen = Some(waiting.to_string());
@@ -121,7 +121,7 @@ pub async fn inspection_returns_server_info(world: &impl World) {
     for durability in [false, true] {
         let scope = InspectionScope { durability, ..SCOPE };
         let inspection =
-            link.look(&FleetKeys::with_prefix(PREFIX), scope, SOON).await.expect("a reply");
+            link.inspect(&FleetKeys::with_prefix(PREFIX), scope, SOON).await.expect("a reply");
         assert_eq!(inspection.run_id, link.id().run_id);
         assert!(
             matches!(inspection.server, Server::Redis(6.., _) | Server::Valkey(7.., _)),

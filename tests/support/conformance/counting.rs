@@ -1,18 +1,15 @@
 //! Fencing counters and batches.
 
 use quorumlock::{
-    FencingToken, Key, OwnerId,
-    node::{
-        Answer, FleetKeys, InspectionScope, Link, MarkState, Marker, Node, NodeFailure, Operation,
-        Outcome,
-    },
+    Answer, FencingToken, NodeFailure, OwnerId,
+    internal::{FleetKeys, InspectionScope, Key, Link, Node, Operation, Outcome},
 };
 
 use super::{
     KEY, LONG, LONGER, MARKER, SOON, World, acquire, assert_lives_for, assert_not_admitted,
     assert_taken_for_at_most, connect, extend, ms, ms_i64, release, send,
 };
-use crate::admit::{Admitted, marker, within};
+use crate::admit::{Admitted, marker_with_floor, within};
 
 const FENCE: &str = "test:fence:lock:a";
 const MAX: &str = "test:max";
@@ -44,7 +41,7 @@ fn numbers(world: &impl World) -> [Option<String>; 2] {
 
 #[track_caller]
 fn assert_numbers(world: &impl World, expected: [Option<u64>; 2]) {
-    let parse = |text: String| text.trim_end_matches(".0").parse().expect("a number");
+    let parse = |text: String| text.parse().expect("a number");
     assert_eq!(numbers(world).map(|text| text.map(parse)), expected);
 }
 
@@ -95,13 +92,12 @@ pub async fn resource_counter_stays_below_the_high_water_mark(world: &impl World
 pub async fn counter_of_an_earlier_release_continues_with_a_new_ttl(world: &impl World) {
     let (link, owner) = (connect(world).await, OwnerId::random());
     world.set(MAX, "64", None);
-    world.set(FENCE, "62", Some(LONG));
+    // Releases up to 0.1.13 write this suffix.
+    world.set(FENCE, "62.0", Some(LONG));
     for (number, largest) in [(63, 64), (64, 64), (65, 65)] {
         assert_eq!(send(&link, acquire_fenced(owner)).await, counted(number));
         assert_numbers(world, [Some(number), Some(largest)]);
         assert!(world.pttl(FENCE) > ms_i64(LONG), "{number}");
-        // Earlier releases would increment an integer without raising the high-water mark.
-        assert_eq!(world.get(FENCE), Some(format!("{number}.0")));
         world.delete(KEY);
     }
 }
@@ -183,12 +179,15 @@ pub async fn corrupt_counter_prevents_a_grant(world: &impl World) {
 pub async fn floor_is_stored_with_the_marker_and_visible_to_other_clients(world: &impl World) {
     let link = world.node().connect(&[]).await.expect("a connection");
     let at = FleetKeys::with_prefix("test:");
-    let inspection = link.look(&at, InspectionScope::default(), SOON).await.expect("a reply");
+    let inspection = link.inspect(&at, InspectionScope::default(), SOON).await.expect("a reply");
     assert_eq!(inspection.max, Some(0));
     world.set(MAX, "x", None);
-    assert_eq!(link.look(&at, InspectionScope::default(), SOON).await.expect("a reply").max, None);
+    assert_eq!(
+        link.inspect(&at, InspectionScope::default(), SOON).await.expect("a reply").max,
+        None
+    );
     world.delete(MAX);
-    let above = |floor| Marker { floor, ..marker(&inspection.run_id, MarkState::Admitted) };
+    let above = |floor| marker_with_floor(&inspection.run_id, floor);
     let (high, low) = (above(30), above(20));
     assert_eq!(link.mark(&at, None, high.clone(), SOON).await, Ok(true));
     assert_numbers(world, [None, Some(64)]);
@@ -197,7 +196,7 @@ pub async fn floor_is_stored_with_the_marker_and_visible_to_other_clients(world:
     assert_eq!(link.mark(&at, seen, low.clone(), SOON).await, Ok(true));
     assert_numbers(world, [None, Some(64)]);
     assert_eq!(
-        link.look(&at, InspectionScope::default(), SOON).await.expect("a reply").max,
+        link.inspect(&at, InspectionScope::default(), SOON).await.expect("a reply").max,
         Some(64)
     );
     // A stale counter is ignored.
@@ -215,16 +214,17 @@ pub async fn counter_resumes_from_the_floor(world: &impl World) {
     for (counter, floor, number) in
         [(69, 68, 70), (70, 70, 71), (69, 70, 71), (63, 64, 65), (64, 64, 65), (0, 7, 8)]
     {
-        let inspection = link.look(&at, InspectionScope::default(), SOON).await.expect("a reply");
+        let inspection =
+            link.inspect(&at, InspectionScope::default(), SOON).await.expect("a reply");
         // A high-water mark that was not rounded up to the end of a step.
         world.set(MAX, "70", None);
         world.set(FENCE, &counter.to_string(), None);
-        let marker = Marker { floor, ..marker(&inspection.run_id, MarkState::Admitted) };
-        let ballot = marker.ballot(&at);
+        let marker = marker_with_floor(&inspection.run_id, floor);
+        let marker_id = marker.to_expected(&at);
         assert_eq!(link.mark(&at, inspection.marker, marker, SOON).await, Ok(true));
         assert_numbers(world, [Some(counter), Some(128)]);
         let asked = acquire_fenced(OwnerId::random());
-        let granted = within(SOON, link.call(&asked, &ballot)).await;
+        let granted = within(SOON, link.call(&asked, &marker_id)).await;
         assert_eq!(granted, counted(number), "{counter} at {floor}");
         world.delete(KEY);
     }
@@ -251,7 +251,7 @@ pub async fn batched_operations_run_in_order_and_fail_independently(world: &impl
         extend(a, LONG),
         acquire_fenced(b),
     ];
-    let outcomes = link.call_together(all, SOON).await.expect("a reply");
+    let outcomes = link.call_batch(all, SOON).await.expect("a reply");
     assert_taken_for_at_most(&outcomes[1], LONG);
     assert_taken_for_at_most(&outcomes[3], LONG);
     let others = [0, 2, 4, 5, 6].map(|index| outcomes[index].clone());
@@ -262,7 +262,7 @@ pub async fn batched_operations_run_in_order_and_fail_independently(world: &impl
     // A failed operation does not affect the rest of the batch.
     world.set(FENCE, "x", None);
     let all = vec![release(b), acquire_fenced(a), acquire(a, LONG)];
-    let outcomes = link.call_together(all, SOON).await.expect("a reply");
+    let outcomes = link.call_batch(all, SOON).await.expect("a reply");
     assert!(matches!(outcomes[1], Err(NodeFailure::Rejected { .. })), "{outcomes:?}");
     assert_eq!([&outcomes[0], &outcomes[2]], [&done(), &done()]);
 }
@@ -271,7 +271,7 @@ pub async fn batch_holds_64_different_operations(world: &impl World) {
     let (link, owner) = (connect(world).await, OwnerId::random());
     let raises = (2..65).map(|token| raise(owner, token));
     let all = std::iter::once(acquire_fenced(owner)).chain(raises).collect();
-    let outcomes = link.call_together(all, SOON).await.expect("a reply");
+    let outcomes = link.call_batch(all, SOON).await.expect("a reply");
     assert_eq!(outcomes[0], counted(1));
     assert_eq!(outcomes[1..], vec![Ok(Answer::Done); 63]);
     assert_numbers(world, [Some(64), Some(64)]);
@@ -282,15 +282,15 @@ pub async fn batch_requires_admission_only_for_votes(world: &impl World) {
     assert_eq!(send(&link, acquire(owner, LONG)).await, Ok(Answer::Done));
     world.delete(MARKER);
     let all = || vec![extend(owner, LONGER), acquire(owner, LONG), release(owner)];
-    let outcomes = link.call_together(all(), SOON).await.expect("a reply");
+    let outcomes = link.call_batch(all(), SOON).await.expect("a reply");
     assert_not_admitted(&outcomes[1]);
     assert_eq!([&outcomes[0], &outcomes[2]], [&Ok(Answer::Done), &Ok(Answer::Done)]);
     assert_eq!(world.get(KEY), None);
     world.flush_scripts();
-    let outcomes = link.call_together(all(), SOON).await;
+    let outcomes = link.call_batch(all(), SOON).await;
     assert_eq!(outcomes, Err(NodeFailure::NoScript));
     link.admit_again().await;
     let all = vec![acquire(owner, LONG), extend(owner, LONGER)];
-    let outcomes = link.call_together(all, SOON).await;
+    let outcomes = link.call_batch(all, SOON).await;
     assert_eq!(outcomes, Ok(vec![Ok(Answer::Done), Ok(Answer::Done)]));
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorumlock::{OwnerId, node::Answer};
+use quorumlock::{Answer, OwnerId};
 
 use super::{
     KEY, LONG, LONGER, SHORT, SOMEONE, World, acquire, assert_lives_for, assert_taken_for_at_most,
@@ -80,7 +80,7 @@ pub async fn extending_never_shortens(world: &impl World) {
 }
 
 pub async fn extending_a_key_that_lost_its_ttl_gives_it_none(world: &impl World) {
-    let (link, owner) = (connect(world).await.called("me"), OwnerId::random());
+    let (link, owner) = (connect(world).await.with_identity("me"), OwnerId::random());
     world.set(KEY, &format!("{owner}@me"), None);
     assert_eq!(send(&link, extend(owner, LONG)).await, Ok(Answer::Done));
     assert_eq!(world.pttl(KEY), -1);

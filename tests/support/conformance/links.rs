@@ -4,8 +4,8 @@ use std::{future::poll_fn, task::Poll};
 
 use futures::future::maybe_done;
 use quorumlock::{
-    OwnerId,
-    node::{Answer, Link, LinkId, Node, NodeFailure, Operation, Outcome},
+    Answer, NodeFailure, OwnerId,
+    internal::{Link, LinkId, Node, Operation, Outcome},
 };
 
 use super::{

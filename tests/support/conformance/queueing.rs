@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorumlock::{
-    FencingToken, Key, OwnerId,
-    node::{Answer, HandedOver, Link, LinkEvent, Operation, Outcome},
+    Answer, FencingToken, OwnerId,
+    internal::{HandedOver, Key, Link, LinkEvent, Operation, Outcome},
 };
 
 use super::{
@@ -17,7 +17,7 @@ pub(super) const QUEUE: &str = "test:wait:lock:a";
 
 /// Connects with a client identity, which every waiter has.
 pub(super) async fn client<W: World>(world: &W) -> Admitted<LinkOf<W>> {
-    connect(world).await.called("me")
+    connect(world).await.with_identity("me")
 }
 
 /// Returns owner IDs in arrival order.
@@ -188,7 +188,7 @@ pub async fn hand_off_includes_the_fencing_token(world: &impl World) {
     assert_eq!(send(&link, release(holder)).await, done());
     let lock = next_hand_off(&mut link).await;
     assert_eq!((lock.owner, lock.token), (first, Some(FencingToken::new(2))));
-    assert_eq!(world.get("test:fence:lock:a").as_deref(), Some("2.0"));
+    assert_eq!(world.get("test:fence:lock:a").as_deref(), Some("2"));
     // A vote that is offered but kept also gets a new token.
     assert_eq!(send(&link, wait_fenced(first, 2)).await, Ok(Answer::Counted(FencingToken::new(3))));
     assert_eq!(send(&link, release(first)).await, done());
@@ -196,9 +196,9 @@ pub async fn hand_off_includes_the_fencing_token(world: &impl World) {
     assert_eq!((lock.owner, lock.token), (second, None));
 }
 
-pub async fn waiter_polls_behind_a_v1_holder(world: &impl World) {
+pub async fn waiter_polls_behind_another_librarys_holder(world: &impl World) {
     let (link, [first]) = (client(world).await, owners());
-    // The holder is a protocol v1 client.
+    // A value without an identity, whose holder never hands off.
     world.set(KEY, SOMEONE, Some(LONG));
     assert!(waits(&link, wait(first, 1)).await);
     assert_taken_for_at_most(&send(&link, wait(first, 2)).await, LONG);
@@ -233,7 +233,7 @@ pub async fn batch_hands_off_in_order(world: &impl World) {
     let (mut link, [first, second, holder]) = (client(world).await, owners());
     let all =
         vec![wait(holder, 1), wait(second, 1), wait(first, 1), release(holder), release(first)];
-    let outcomes = link.call_together(all, SOON).await.expect("a reply");
+    let outcomes = link.call_batch(all, SOON).await.expect("a reply");
     let others = [0, 3, 4].map(|index| outcomes[index].clone());
     assert_eq!(others, [done(), done(), done()]);
     let are_queued = outcomes[1..3].iter().all(|o| matches!(o, Ok(Answer::Queued { .. })));
@@ -277,7 +277,7 @@ pub async fn duplicate_acquires_in_any_order_keep_a_handed_over_vote(world: &imp
 
 pub async fn batched_release_removes_the_sequence_number(world: &impl World) {
     let (link, [owner]) = (client(world).await, owners());
-    let outcomes = link.call_together(vec![wait(owner, 2), release(owner)], SOON).await;
+    let outcomes = link.call_batch(vec![wait(owner, 2), release(owner)], SOON).await;
     assert_eq!(outcomes, Ok(vec![done(), done()]));
     assert_eq!((world.get(KEY), world.pttl(QUEUE)), (None, -2));
 }

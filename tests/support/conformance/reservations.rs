@@ -1,8 +1,8 @@
 //! How a holder repairs its lock on a node where a waiter has taken the key.
 
 use quorumlock::{
-    FencingToken, Key, OwnerId,
-    node::{Answer, Operation},
+    Answer, FencingToken, OwnerId,
+    internal::{Key, Operation},
 };
 
 use super::{
@@ -43,7 +43,7 @@ pub async fn released_reservation_is_handed_over_and_does_not_count_as_held(worl
 pub async fn repair_and_release_remove_a_queued_reservation(world: &impl World) {
     let (link, [waiter, holder]) = (client(world).await, owners());
     let batch = vec![wait(waiter, 1), refill(holder), release(holder)];
-    link.call_together(batch, SOON).await.expect("a reply");
+    link.call_batch(batch, SOON).await.expect("a reply");
     assert_eq!(world.pttl(QUEUE), -2);
     assert_taken_for_at_most(&send(&link, refill(holder)).await, LONG);
     assert!(world.pttl(QUEUE) > 0);

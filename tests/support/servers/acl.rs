@@ -27,5 +27,5 @@ pub fn user_url(server: &Server, name: &str, changes: &[&str]) -> String {
 /// Returns a single-node builder for a user with the documented ACL plus `changes`.
 pub fn as_user(server: &Server, name: &str, changes: &[&str]) -> LockerBuilder {
     let url = user_url(server, name, changes);
-    builder().single_node(url)
+    builder().urls(&url)
 }

@@ -28,11 +28,10 @@ pub fn pairs_per_task(tasks: usize) -> usize {
 }
 
 /// The child's output.
-#[derive(Default)]
 pub struct Outcome {
     /// The duration of the slowest pair.
     pub slowest: Duration,
-    /// The number of acquisitions that took a second round.
+    /// The number of acquisitions that took a second round, which only a quorum has.
     pub raised: usize,
 }
 
@@ -49,11 +48,6 @@ impl Outcome {
             slowest: Duration::from_millis(slowest.parse().expect("milliseconds")),
             raised: raised.parse().expect("a number"),
         }
-    }
-
-    fn include(&mut self, took: Duration, raised: usize) {
-        self.slowest = self.slowest.max(took);
-        self.raised += raised;
     }
 }
 
@@ -99,37 +93,36 @@ pub async fn pairs(lockers: Vec<AnyLocker>, names: Vec<&'static [String]>) -> Ou
         tasks.push(tokio::spawn(pairs_of_task(locker.clone(), names)));
     }
 
-    let mut total = Outcome::default();
+    let mut slowest = Duration::ZERO;
     for task in tasks {
-        let outcome = task.await.expect("the task should not panic");
-        total.include(outcome.slowest, outcome.raised);
+        slowest = slowest.max(task.await.expect("the task should not panic"));
     }
-    total
+    Outcome { slowest, raised: 0 }
 }
 
-async fn pairs_of_task(locker: AnyLocker, names: &[String]) -> Outcome {
-    let mut outcome = Outcome::default();
+/// Returns the duration of the slowest pair.
+async fn pairs_of_task(locker: AnyLocker, names: &[String]) -> Duration {
+    let mut slowest = Duration::ZERO;
     let mut started = Instant::now();
     for name in names {
-        let was_raised = pair(&locker, name).await.expect("a free lock");
+        pair(&locker, name).await.expect("a free lock");
         let now = Instant::now();
-        outcome.include(now - started, usize::from(was_raised));
+        slowest = slowest.max(now - started);
         started = now;
     }
-    outcome
+    slowest
 }
 
-/// Returns `true` if the acquisition took a second round.
-async fn pair(locker: &AnyLocker, name: &str) -> Result<bool, Failure> {
+async fn pair(locker: &AnyLocker, name: &str) -> Result<(), Failure> {
     if let AnyLocker::Ours(locker) = locker {
-        let work = async |guard: &FencedGuard| {
+        let work = async |_: &FencedGuard| {
             yield_now().await;
-            Ok::<_, RunError>(guard.was_raised())
+            Ok::<_, RunError>(())
         };
         return Ok(locker.run(name, work).await?);
     }
     locker.pair(name).await?;
-    Ok(false)
+    Ok(())
 }
 
 /// Starts or ends the count. The body keeps the compiler from removing or merging the function.

@@ -1,15 +1,20 @@
 //! The child process that runs a fixed number of pairs on several nodes, through a [`Network`].
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    time::Duration,
+};
 
 use quorumlock::NodeState;
 use tokio::{
     runtime::{Builder, Handle},
     time::{sleep, timeout},
 };
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::{Layer, filter::Targets, layer::Context, prelude::*};
 
 use super::{
-    client::{count_boundary, names, pairs, pairs_per_task},
+    client::{Outcome, count_boundary, names, pairs, pairs_per_task},
     network::Network,
 };
 use crate::{
@@ -23,6 +28,18 @@ pub const MODE: &str = "count-quorum";
 
 const POLL: Duration = Duration::from_millis(10);
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The library emits one event with this target for each second round.
+const SECOND_ROUND: &str = "quorumlock::backend::redis::quorum::token";
+static SECOND_ROUNDS: AtomicUsize = AtomicUsize::new(0);
+
+struct CountSecondRounds;
+
+impl<S: Subscriber> Layer<S> for CountSecondRounds {
+    fn on_event(&self, _: &Event<'_>, _: Context<'_, S>) {
+        SECOND_ROUNDS.fetch_add(1, Relaxed);
+    }
+}
 
 /// Child entry point.
 pub fn run(arguments: &[&str]) {
@@ -43,11 +60,13 @@ pub fn run(arguments: &[&str]) {
         let counted = names("orders", tasks, pairs_per_task(tasks));
         network.run(pairs(lockers.clone(), warm_up)).await;
 
+        let filter = Targets::new().with_target(SECOND_ROUND, Level::TRACE);
+        tracing_subscriber::registry().with(CountSecondRounds.with_filter(filter)).init();
         child::ready();
         count_boundary();
         let outcome = network.run(pairs(lockers.clone(), counted)).await;
         count_boundary();
-        outcome.report();
+        Outcome { raised: SECOND_ROUNDS.load(Relaxed), ..outcome }.report();
     });
 }
 

@@ -1,7 +1,7 @@
 //! Names the event that may have cost a node its locks, for the log. No verdict depends on this.
 //!
 //! A node's *marker* records whether it is admitted to vote or waiting in quarantine. A `run_id` identifies a
-//! server process, and a `reign` is the failover epoch of a Sentinel or Cluster master.
+//! server process, and a `failover_epoch` is the failover epoch of a Sentinel or Cluster master.
 
 use crate::backend::redis::{protocol::MarkState, safety::admission::Observation};
 
@@ -14,7 +14,7 @@ impl Observation {
                 .then_some("restart or failover: the marker names another server process");
         };
 
-        if let (Some(then), Some(now)) = (&before.info.reign, &self.info.reign) {
+        if let (Some(then), Some(now)) = (&before.info.failover_epoch, &self.info.failover_epoch) {
             if !then.continues_in(now) {
                 return Some("restart or failover: the master has a new epoch");
             }
@@ -33,7 +33,7 @@ impl Observation {
         };
         let has_quarantine_begun =
             old.state == MarkState::Admitted && new.state == MarkState::Waiting;
-        let is_same_master = old.run_id == new.run_id && old.reign == new.reign;
+        let is_same_master = old.run_id == new.run_id && old.failover_epoch == new.failover_epoch;
         if has_quarantine_begun && is_same_master {
             return Some("flush, eviction or fleet reset: a quarantine began without a restart");
         }

@@ -80,7 +80,7 @@ fn quorum_holder(responses: &[Response], nodes: usize) -> Option<Holder> {
 
 /// Returns the time of the request that stored `value`, if its owner ID records one.
 pub(super) fn requested_at(value: &str) -> Option<u64> {
-    // A protocol v1 value has no identity, and its ID is random.
+    // A value of format 1 has no identity, and its ID is random.
     OwnerId::parse(value.split_once('@')?.0)?.unix_ms()
 }
 
@@ -299,7 +299,7 @@ mod tests {
         assert_eq!((holder.identity(), holder.remaining()), ("pod-7", Duration::from_secs(7)));
         assert_eq!(quorum_holder(&response[..4], 5), None);
         assert_eq!(quorum_holder(&response[2..3], 1).unwrap().identity(), "b");
-        assert_eq!(quorum_holder(&[key("1", 1)], 1).unwrap().identity(), "", "protocol v1 value");
+        assert_eq!(quorum_holder(&[key("1", 1)], 1).unwrap().identity(), "", "format 1");
         assert_eq!(quorum_holder(&[None, None], 3), None);
     }
 

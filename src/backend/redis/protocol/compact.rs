@@ -75,7 +75,7 @@ mod tests {
         let lua = mlua::Lua::new();
         let dump =
             |text: &str| lua.load(text).set_name("script").into_function().unwrap().dump(false);
-        for source in Script::WORK.map(Script::text).into_iter().chain([mirrored_batch()]) {
+        for source in Script::LOCK_SCRIPTS.map(Script::text).into_iter().chain([mirrored_batch()]) {
             assert!(dump(&compact(source)) == dump(source), "{}", compact(source));
         }
     }

@@ -147,7 +147,7 @@ impl Inspection {
     }
 
     fn names_mirror(&self) -> bool {
-        self.parsed_marker().is_some_and(|marker| marker.mirror_id().is_some())
+        self.parsed_marker().is_some_and(|marker| marker.mirror_id.is_some())
     }
 
     fn parsed_marker(&self) -> Option<Marker> {

@@ -57,7 +57,7 @@ fn is_in_other_slot(name: &str, prefix: &str) -> bool {
 
 /// Whether a raw key is a lock or reservation of this library: `[!]<owner ID>@<identity>` with a TTL.
 ///
-/// A bare owner ID does not qualify. Protocol v1 has no raw keys, and redis-py's values have the same format.
+/// A bare owner ID does not qualify. Format 1 has no raw keys, and redis-py's values have the same format.
 pub(crate) fn is_own_value(value: &str, remaining: Duration) -> bool {
     if remaining == Duration::MAX {
         return false;

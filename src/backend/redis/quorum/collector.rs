@@ -204,9 +204,9 @@ impl Footprint {
     fn may_leave_state(&self, outcome: &NodeOutcome) -> bool {
         match outcome {
             NodeOutcome::Pending
-            | NodeOutcome::Answered(
-                Answer::Done | Answer::Counted(_) | Answer::PassedOn | Answer::Queued { .. },
-            ) => true,
+            | NodeOutcome::Answered(Answer::Done | Answer::Counted(_) | Answer::Queued { .. }) => {
+                true
+            }
             NodeOutcome::Answered(
                 Answer::Missing
                 | Answer::Taken { .. }

@@ -19,18 +19,18 @@ use super::{
     waiters::Waiters,
 };
 use crate::{
-    backend::redis::protocol::{AdmissionEpoch, FleetKeys, Marker, Operation},
+    backend::redis::protocol::{ExpectedMarker, FleetKeys, Marker, Operation},
     runtime::Moment,
     types::{Outcome, OwnerId},
 };
 
 /// The ID of a marker under which the node may vote.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct AdmittedId(Arc<AdmissionEpoch>);
+pub(crate) struct AdmittedId(Arc<ExpectedMarker>);
 
 /// The ID of a quarantine's marker, under which holders may reclaim their votes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct WaitingId(Arc<AdmissionEpoch>);
+pub(crate) struct WaitingId(Arc<ExpectedMarker>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum MarkerId {
@@ -40,18 +40,18 @@ pub(crate) enum MarkerId {
 
 impl AdmittedId {
     /// Returns the form in which a batch presents the ID.
-    pub(crate) fn epoch(&self) -> &AdmissionEpoch {
+    pub(crate) fn epoch(&self) -> &ExpectedMarker {
         &self.0
     }
 }
 
 impl MarkerId {
     pub(super) fn admitted(marker: &Marker, keys: &FleetKeys) -> Self {
-        Self::Admitted(AdmittedId(Arc::new(marker.ballot(keys))))
+        Self::Admitted(AdmittedId(Arc::new(marker.to_expected(keys))))
     }
 
     pub(super) fn waiting(marker: &Marker, keys: &FleetKeys) -> Self {
-        let epoch = AdmissionEpoch { keys: keys.clone(), mark: marker.waiting_mark() };
+        let epoch = ExpectedMarker { keys: keys.clone(), mark: marker.waiting_mark() };
         Self::Waiting(WaitingId(Arc::new(epoch)))
     }
 }
@@ -106,7 +106,7 @@ impl Cleared {
     pub(crate) fn epoch<'a>(
         &'a self,
         current: Option<&'a AdmittedId>,
-    ) -> Option<&'a AdmissionEpoch> {
+    ) -> Option<&'a ExpectedMarker> {
         match &self.marker_id {
             Some(MarkerId::Admitted(AdmittedId(own)) | MarkerId::Waiting(WaitingId(own))) => {
                 Some(own)

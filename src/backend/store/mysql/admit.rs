@@ -38,7 +38,6 @@ pub(crate) async fn prepare(
 ) -> Result<FleetAdmission, AdmitError> {
     let request = Request { store, ttl: ttl.max(DEFAULT_TTL) };
     let left = request.remaining_quarantine().await?;
-    // Scripts for earlier versions expect a refusal from a healthy MySQL server, as from etcd.
     if left.is_zero() {
         let reason = "the server is not quarantined, so there is nothing to admit";
         return Err(AdmitError::Unsupported { reason });

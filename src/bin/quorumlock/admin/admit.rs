@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use humantime::format_duration;
-use quorumlock::AdmitError;
+use quorumlock::internal::AdmitError;
 
 use super::reset::confirm;
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal};
 
-use quorumlock::ResetError;
+use quorumlock::internal::ResetError;
 
 use super::prompt::is_confirmed;
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::{future::pending, time::Duration};
 
-use quorumlock::{Locker, OutageChange};
+use quorumlock::{Locker, internal::OutageChange};
 use tokio::time::sleep;
 
 use super::wait::{is_busy_file, node_states};

@@ -208,7 +208,7 @@ impl Locker {
     /// [`resume_job`](Self::resume_job). Returns false if the job was already paused.
     ///
     /// A run in progress continues. Replicas read the pause within 2 s, and from then on restore it
-    /// if the servers lose it. Clients older than 0.1.3 ignore the pause.
+    /// if the servers lose it.
     ///
     /// # Errors
     ///
@@ -282,7 +282,7 @@ impl Locker {
     /// becomes due during it waits, for up to [`catch_up`](crate::Schedule::catch_up). If a request
     /// that was started or cancelled returns from a snapshot, a running replica closes it again.
     ///
-    /// A request expires after a day. Clients older than 0.1.3 ignore it.
+    /// A request expires after a day.
     ///
     /// # Errors
     ///

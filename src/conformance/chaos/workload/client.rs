@@ -11,7 +11,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     super::{
-        current,
         history::{Call, Entry, Event, Id, Micros, Outcome},
         plan::Plan,
     },
@@ -110,7 +109,7 @@ impl Client {
             1 => "/a",
             _ => "/b",
         };
-        current::with_identity(&self.locker, super::identity(self.role.id) + suffix)
+        self.locker.with_identity(super::identity(self.role.id) + suffix)
     }
 
     /// Draws the length of a hold. A few need renewals.

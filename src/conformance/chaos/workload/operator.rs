@@ -14,9 +14,6 @@ use super::{
 };
 use crate::{Holder, JobError};
 
-/// The previous release has no `Holder::is_revoked`.
-const REVOKED: &str = "revoked lock";
-
 pub(super) async fn pause_and_resume(client: &Client) {
     let name = client.plan().lock(Recipe::Schedule);
     let ttl = client.plan().ttl;
@@ -143,9 +140,8 @@ async fn wait_for_releases(client: &Client, leftovers: &mut Vec<String>) -> Vec<
     let mut holders = Vec::new();
     for _ in 0..10 {
         holders = client.locker.holders_with_prefix(&plan.prefix).await.unwrap_or_default();
-        let held = holders
-            .iter()
-            .filter(|(_, holder)| !holder.is_detached() && holder.identity() != REVOKED);
+        let held =
+            holders.iter().filter(|(_, holder)| !holder.is_detached() && !holder.is_revoked());
         *leftovers = held.map(|(name, _)| name.clone()).collect();
         if leftovers.is_empty() {
             break;

@@ -197,7 +197,11 @@ pub(crate) fn http_client() -> Client {
 }
 
 pub(crate) fn locker(store: ConsulStoreBuilder) -> LockerBuilder {
-    Locker::builder().store(store.build().unwrap()).max_ttl(HOUR).wait(LIMIT).connect_timeout(LIMIT)
+    Locker::builder()
+        .store(store.build().unwrap())
+        .max_ttl(HOUR)
+        .wait_timeout(LIMIT)
+        .connect_timeout(LIMIT)
 }
 
 pub(crate) fn lock(holder: &str, ttl: Duration) -> Entry {

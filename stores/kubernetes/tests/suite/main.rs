@@ -35,7 +35,8 @@ async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
 }
 
 async fn connect(store: KubernetesStore, ttl: Duration) -> Locker {
-    let builder = Locker::builder().store(store).ttl(ttl).wait(LIMIT).connect_timeout(LIMIT);
+    let builder =
+        Locker::builder().store(store).ttl(ttl).wait_timeout(LIMIT).connect_timeout(LIMIT);
     builder.connect().await.unwrap()
 }
 

@@ -28,7 +28,7 @@ pub(crate) async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> b
 }
 
 pub(crate) fn builder(store: ZooKeeperStore) -> LockerBuilder {
-    Locker::builder().store(store).connect_timeout(LIMIT).wait(LIMIT)
+    Locker::builder().store(store).connect_timeout(LIMIT).wait_timeout(LIMIT)
 }
 
 pub(crate) async fn locker(address: &str) -> Locker {

@@ -15,11 +15,12 @@ use std::{future::pending, hint::black_box, ops::ControlFlow, time::Duration};
 
 use fred::clients::Client;
 use quorumlock::{
-    AllGuard, Election, FencedGuard, FencingToken, FleetAdmission, FleetReset, LockGuard,
-    LockOptions, Locker, NodeEvents, Partitions, RunError,
+    AllGuard, Election, FencedGuard, FencingToken, LockGuard, LockOptions, Locker, NodeEvents,
+    Partitions, RunError,
     conformance::{self, Suite},
-    etcd::{Etcd, EtcdGuard},
+    etcd::Etcd,
     fenced::{self, redis::Fence},
+    internal::{FleetAdmission, FleetReset},
     sim::SimClient,
     store::MemoryStore,
 };
@@ -67,7 +68,6 @@ nest!(level_1, level_2, level_3, level_4, level_5, level_6, level_7, level_8, le
 #[instrument]
 async fn level_9() {
     let locker: &Locker = any();
-    let etcd: &Etcd = any();
     let election: &Election = any();
     let fence: &Fence = any();
     let redis: &Client = any();
@@ -75,8 +75,6 @@ async fn level_9() {
     // Connections and fleets.
     await_each! {
         Locker::open(NAME),
-        Locker::connect([NAME]),
-        Locker::single_node(NAME),
         Locker::builder().connect(),
         Locker::builder().prepare_reset(any()),
         Locker::builder().prepare_admit(),
@@ -92,10 +90,8 @@ async fn level_9() {
     await_each! {
         locker.acquire(NAME),
         locker.try_acquire(NAME),
-        locker.acquire_with(NAME, LockOptions::new()),
         locker.acquire_fenced(NAME),
         locker.try_acquire_fenced(NAME),
-        locker.acquire_fenced_with(NAME, LockOptions::new()),
         locker.acquire_all([NAME]),
         locker.try_acquire_all([NAME]),
         locker.acquire_all_fenced([NAME]),
@@ -132,8 +128,6 @@ async fn level_9() {
     await_each! {
         locker.run(NAME, async |_| work().await),
         locker.try_run(NAME, async |_| work().await),
-        locker.with_lock(NAME, LockOptions::new(), async |_| work().await),
-        locker.lead(NAME, async |_| ControlFlow::Break(work().await)),
         locker.lead_with(NAME, async |_| work().await),
         election.changed(None),
         election.leader(),
@@ -167,21 +161,7 @@ async fn level_9() {
         locker.diagnose(),
     }
 
-    // The etcd client of earlier releases.
-    await_each! {
-        Etcd::connect([NAME]),
-        Etcd::connect_with([NAME], any()),
-        etcd.acquire(NAME),
-        etcd.try_acquire(NAME),
-        etcd.acquire_with(NAME, LockOptions::new()),
-        etcd.with_lock(NAME, LockOptions::new(), async |_| work().await),
-        etcd.once(NAME, TIME, async |_| work().await),
-        etcd.once_per(NAME, TIME, async |_| work().await),
-        etcd.lead(NAME, async |_| ControlFlow::Break(work().await)),
-        any::<&EtcdGuard>().lost(),
-        any::<EtcdGuard>().detach(TIME),
-        any::<EtcdGuard>().release(),
-    }
+    await_each! { Etcd::connect_with([NAME], any()), }
 
     // Fencing.
     await_each! {

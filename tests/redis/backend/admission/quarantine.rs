@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use quorumlock::{
-    AcquireError, ConnectError, LockGuard, LockOptions, Locker, LockerBuilder, NodeOutcome,
-    NodeState,
-    node::{Answer, NodeFailure},
+    AcquireError, Answer, ConnectError, LockGuard, LockOptions, Locker, LockerBuilder, NodeFailure,
+    NodeOutcome, NodeState,
 };
 use tokio::time::{Instant, sleep};
 
@@ -171,7 +170,7 @@ async fn new_client_reports_the_restart_during_quarantine() {
     server.restart();
     // The first client sees the old marker, and the second only the quarantine marker.
     for _ in 0..2 {
-        let locker = connect_despite_quarantine(Locker::builder().single_node(server.url())).await;
+        let locker = connect_despite_quarantine(Locker::builder().urls(&server.url())).await;
         let error = locker.try_acquire("r").await.unwrap_err().to_string();
         assert!(error.contains("in a restart") && !error.contains("new_fleet"), "{error}");
     }
@@ -290,7 +289,7 @@ async fn eviction_of_unmirrored_locks_causes_quarantine_unless_allowed() {
     ok(&server.command(&["ACL", "SETUSER", "default", "-hset"]));
     ok(&server.command(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]));
     let connect =
-        async |builder: LockerBuilder| builder.single_node(server.url()).connect().await.unwrap();
+        async |builder: LockerBuilder| builder.urls(&server.url()).connect().await.unwrap();
     let (locker, allowed) =
         (connect(builder(MAX_TTL)).await, connect(builder(MAX_TTL).allow_eviction()).await);
     let held = locker.acquire("r").await.unwrap();
@@ -360,7 +359,7 @@ async fn changed_node_list_requires_new_fleet() {
 #[tokio::test]
 async fn inspection_reads_the_marker_after_the_state_it_validates() {
     let server = Server::with_args(&["--slowlog-log-slower-than", "0"]);
-    let builder = new_fleet(MAX_TTL).single_node(server.url());
+    let builder = new_fleet(MAX_TTL).urls(&server.url());
     let _redlock = builder.connect().await.unwrap();
     let log = server.command(&["SLOWLOG", "GET", "-1"]).into_array();
     // Entries are newest first, and contain an ID, timestamp, duration and command.

@@ -8,11 +8,8 @@ use proptest::{
     test_runner::{TestCaseError, TestRunner},
 };
 use quorumlock::{
-    AcquireError, Key, NodeState, OwnerId,
-    node::{
-        Answer, Node, NodeFailure, Operation, Outcome,
-        redis::{RedisLink, RedisNode},
-    },
+    AcquireError, Answer, NodeFailure, NodeState, OwnerId,
+    internal::{Key, Node, Operation, Outcome, RedisLink, RedisNode},
 };
 use tokio::{runtime::Builder, time::sleep};
 
@@ -81,7 +78,7 @@ impl Side {
         let server = Server::start();
         let node = RedisNode::from_url(&server.url(), LIMIT).expect("a good URL");
         let link = Admitted::admit(node.connect(&[]).await.expect("a connection")).await;
-        Self { server, link: link.called("me") }
+        Self { server, link: link.with_identity("me") }
     }
 
     async fn prepare(&mut self, before: &[Before]) {
@@ -194,7 +191,7 @@ fn assert_equivalent(operations: impl Strategy<Value = Vec<TestOperation>>, case
             for operation in &operations {
                 unbatched_replies.push(alone.link.call(operation, LIMIT).await);
             }
-            let replies = together.link.call_together(operations, LIMIT).await;
+            let replies = together.link.call_batch(operations, LIMIT).await;
             (unbatched_replies, replies.expect("a reply"))
         });
         let unbatched_replies: Vec<String> = unbatched_replies.iter().map(describe).collect();
@@ -260,23 +257,6 @@ async fn uncontended_releases_share_one_del_with_or_without_mget() {
         assert_eq!(server.calls("mget") > earlier_mgets, uses_mget);
         assert!(!server.keys().iter().any(|key| key.contains(":lock:")));
     }
-}
-
-#[tokio::test]
-async fn grouped_release_yields_to_protocol_v1_waiters() {
-    let Side { server, link } = Side::start().await;
-    let _waiter = server.send(&["SUBSCRIBE", "test:lock:a/---"]);
-    let is_subscribed = || server.command(&["PUBLISH", "test:lock:a/---", ""]).into_int() == 1;
-    eventually_async("the subscription", LIMIT, is_subscribed).await;
-    // The owner ID selects the releases that yield.
-    let mut owners = std::iter::repeat_with(OwnerId::random);
-    let owner = owners.find(|owner| owner.to_string().ends_with('0')).unwrap();
-    let releases = KEYS.map(|key| {
-        server.set_raw(key, &format!("{owner}@me"), None);
-        Operation::Release { key: Key::new(key), owner }
-    });
-    let outcomes = link.call_together(releases.into(), LIMIT).await.unwrap();
-    assert_eq!(outcomes, [Ok(Answer::PassedOn), Ok(Answer::Done)]);
 }
 
 /// An ACL that restricts the client to its own locks.
@@ -361,7 +341,7 @@ async fn connections_use_distinct_sequence_numbers() {
         let owner = OwnerId::random();
         let extend = |key: &str| Operation::Extend { key: Key::new(key), owner, ttl_ms: LONG_MS };
         let all = vec![extend("a"), extend("b")];
-        link.call_together(all, LIMIT).await.expect("a reply");
+        link.call_batch(all, LIMIT).await.expect("a reply");
         let replies = format!("{:?}", server.command(&["SLOWLOG", "GET", "1"]));
         let (_, arguments) = replies.rsplit_once("\"b\"").expect("the last key");
         numbers.insert(arguments.split('"').nth(1).expect("the number").to_owned());

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quorumlock::{
-    Key, Locker, OwnerId,
-    node::{Answer, Link, Node, Operation, redis::RedisNode},
+    Answer, Locker, OwnerId,
+    internal::{Key, Link, Node, Operation, RedisNode},
 };
 use tokio::{task::JoinSet, time::Instant};
 
@@ -14,8 +14,8 @@ use crate::support::{Server, admit::Admitted, eventually, timing::LIMIT};
 /// Holds 20 locks for longer than their TTL while 5,000 tasks lock other names in a loop.
 async fn held_locks_survive_load(waits: bool) {
     let (server, ttl) = (Server::start(), Duration::from_secs(6));
-    let builder = Locker::builder().new_fleet().ttl(ttl).wait(Duration::from_secs(120));
-    let locker = builder.single_node(server.url()).connect().await.unwrap();
+    let builder = Locker::builder().new_fleet().ttl(ttl).wait_timeout(Duration::from_secs(120));
+    let locker = builder.urls(&server.url()).connect().await.unwrap();
     let held =
         join_all((0..20).map(async |n| locker.acquire(&format!("held{n}")).await.unwrap())).await;
     let (started, mut tasks) = (Instant::now(), JoinSet::<()>::new());
@@ -60,7 +60,7 @@ async fn misleading_pattern_subscriber_does_not_cause_two_holders() {
     // Matches the channel on which pattern subscribers are counted, and no waiter's channel.
     let _monitor = server.send(&["PSUBSCRIBE", &format!("*to:{}", "?".repeat(17))]);
     eventually("the subscription", LIMIT, || server.command(&["PUBSUB", "NUMPAT"]).into_int() == 1);
-    let locker = Locker::builder().new_fleet().single_node(server.url()).connect().await.unwrap();
+    let locker = Locker::builder().new_fleet().urls(&server.url()).connect().await.unwrap();
     let hold = async |_| {
         let guard = locker.acquire("r").await.unwrap();
         let value = server.get("quorumlock:lock:r").unwrap();
@@ -74,11 +74,10 @@ async fn hands_over_to_the_connected_waiter(pattern: &str) {
     let _monitor = server.send(&["PSUBSCRIBE", pattern]);
     eventually("the subscription", LIMIT, || server.command(&["PUBSUB", "NUMPAT"]).into_int() == 1);
     let node = RedisNode::from_url(&server.url(), LIMIT).unwrap();
-    let connect = async || Admitted::admit(node.connect(&[]).await.unwrap()).await.called("me");
+    let connect =
+        async || Admitted::admit(node.connect(&[]).await.unwrap()).await.with_identity("me");
     let (link, closed) = (connect().await, connect().await);
-    // The release of this owner looks for protocol v1 waiters.
-    let holder = std::iter::repeat_with(OwnerId::random).find(|id| id.to_string().ends_with('0'));
-    let (holder, key) = (holder.unwrap(), Key::new("lock:a"));
+    let (holder, key) = (OwnerId::random(), Key::new("lock:a"));
     let mut waiters = [OwnerId::random(), OwnerId::random()];
     waiters.sort_unstable();
     for (link, owner) in [(&link, holder), (&closed, waiters[0]), (&link, waiters[1])] {

@@ -11,13 +11,8 @@ async fn first_batch_of_reads_loads_its_script_in_advance() {
     let server = Server::start();
     // On this runtime, the driver runs only after the calls have started, so it batches them.
     let builder = Locker::builder().new_fleet().node_timeout(LIMIT).runtime(Handle::current());
-    let locker = builder
-        .ttl(3 * LIMIT)
-        .max_ttl(3 * LIMIT)
-        .single_node(server.url())
-        .connect()
-        .await
-        .unwrap();
+    let locker =
+        builder.ttl(3 * LIMIT).max_ttl(3 * LIMIT).urls(&server.url()).connect().await.unwrap();
     server.ok(&["CONFIG", "RESETSTAT"]);
 
     let mut reads = JoinSet::new();

@@ -15,10 +15,7 @@ use crate::support::{
 
 fn builder(server: &Server) -> LockerBuilder {
     let every = Duration::from_millis(200);
-    Locker::builder()
-        .single_node(server.url())
-        .renew_every(every)
-        .node_timeout(Duration::from_secs(2))
+    Locker::builder().urls(&server.url()).renew_every(every).node_timeout(Duration::from_secs(2))
 }
 
 #[tokio::test(flavor = "multi_thread")]

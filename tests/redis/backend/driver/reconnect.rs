@@ -27,8 +27,7 @@ async fn client_reconnects_after_a_disconnect_during_the_handshake() {
     let server = Server::start();
     let proxy = Proxy::start(server.port());
     let connects =
-        join_all((0..48).map(|_| Locker::builder().single_node(proxy.url()).new_fleet().connect()))
-            .await;
+        join_all((0..48).map(|_| Locker::builder().urls(&proxy.url()).new_fleet().connect())).await;
     let lockers: Vec<Locker> = connects.into_iter().map(Result::unwrap).collect();
     for phase in 0..10 {
         let connections = proxy.connections();

@@ -39,7 +39,7 @@ fn fail_snapshot(server: &Server) {
 }
 
 fn builder(url: String) -> LockerBuilder {
-    Locker::builder().new_fleet().ttl(TTL).max_ttl(TTL * 2).single_node(url)
+    Locker::builder().new_fleet().ttl(TTL).max_ttl(TTL * 2).urls(&url)
 }
 
 fn is_unwritable(locker: &Locker, cause: &str) -> bool {
@@ -160,7 +160,7 @@ async fn reclaimed_lock_and_elapsed_quarantine_outlast_full_memory() {
     let (server, ttl) = (Server::start(), Duration::from_secs(4));
     let builder = Locker::builder().ttl(ttl).max_ttl(ttl).node_timeout(ttl / 4);
     start_fleet(&server.url());
-    let locker = builder.single_node(server.url()).connect().await.unwrap();
+    let locker = builder.urls(&server.url()).connect().await.unwrap();
     let guard = locker.acquire("r").await.unwrap();
     set_refusal(&server, "OOM", true);
     locker.try_acquire("other").await.unwrap_err();

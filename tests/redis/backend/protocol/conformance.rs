@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorumlock::node::redis::RedisNode;
+use quorumlock::internal::RedisNode;
 
 use crate::support::{
     Server,

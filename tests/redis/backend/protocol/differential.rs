@@ -17,8 +17,8 @@ use proptest::{
     test_runner::{TestCaseError, TestError, TestRunner},
 };
 use quorumlock::{
-    FencingToken, Key, OwnerId,
-    node::{Answer, Node, NodeFailure, Operation, Outcome},
+    Answer, FencingToken, NodeFailure, OwnerId,
+    internal::{Key, Node, Operation, Outcome},
 };
 use tokio::{
     runtime::{Builder, Runtime},
@@ -170,7 +170,7 @@ impl<W: World> Side<W> {
         let (world, link) = runtime.block_on(async {
             let world = world();
             let link = world.node().connect(&[]).await.expect("a connection");
-            let link = Admitted::admit(link).await.called("me");
+            let link = Admitted::admit(link).await.with_identity("me");
             (world, link)
         });
         Self { world, link, runtime: Arc::new(runtime) }

@@ -25,7 +25,7 @@ fn cache(megabytes: u64) -> Server {
 }
 
 fn builder(url: String) -> LockerBuilder {
-    Locker::builder().new_fleet().single_node(url).node_timeout(Duration::from_secs(2))
+    Locker::builder().new_fleet().urls(&url).node_timeout(Duration::from_secs(2))
 }
 
 /// Evicts every key with a TTL, and leaves the server out of memory.
@@ -158,7 +158,7 @@ async fn client_that_cannot_mirror_leaves_a_mirrored_ticket_alone() {
     server.ok(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]);
     let locker = builder(server.url()).connect().await.unwrap();
     let ticket = locker.acquire("x").await.unwrap().detach(HOUR).await.unwrap();
-    let worker = builder(user_url(&server, "old", &[])).wait(Duration::ZERO);
+    let worker = builder(user_url(&server, "old", &[])).wait_timeout(Duration::ZERO);
     let error = worker.connect().await.unwrap().resume(&ticket).await.unwrap_err().to_string();
     assert!(error.contains("+hmget +hset +hdel +hscan"), "{error}");
     locker.resume(&ticket).await.unwrap().release().await.unwrap();

@@ -5,6 +5,6 @@ mod conformance;
 pub(super) mod differential;
 mod migration;
 mod mirror;
-mod protocol_v1;
+mod format_1;
 mod raw_keys;
 mod shortcuts;

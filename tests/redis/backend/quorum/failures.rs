@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorumlock::{
-    AcquireError, ExtendError, FailedAttempt, LockOptions, Locker, LockerBuilder, NodeOutcome,
-    NodeState, ReleaseError, node::NodeFailure,
+    AcquireError, ExtendError, FailedAttempt, LockOptions, Locker, LockerBuilder, NodeFailure,
+    NodeOutcome, NodeState, ReleaseError,
 };
 use tokio::time::Instant;
 
@@ -122,7 +122,8 @@ async fn a_node_that_is_down_at_the_start_is_picked_up_when_it_comes() {
     // The late node misses the bootstrap, so it is quarantined for the maximum TTL.
     let ttl = Duration::from_secs(4);
     let called = Instant::now();
-    let builder = builder(&fleet).ttl(ttl).max_ttl(ttl).connect_timeout(2 * LIMIT).wait(LIMIT);
+    let builder =
+        builder(&fleet).ttl(ttl).max_ttl(ttl).connect_timeout(2 * LIMIT).wait_timeout(LIMIT);
     let locker = builder.connect().await.unwrap();
     assert!(called.elapsed() < LIMIT, "waited for the node that is down");
     assert!(matches!(node(&locker, 2).state, NodeState::Unreachable { .. }));

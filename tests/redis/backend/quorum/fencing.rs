@@ -7,7 +7,7 @@ use std::{
 };
 
 use quorumlock::{
-    FencedGuard, FencingToken, LockOptions, Locker, LockerBuilder, NodeState, node::Marker,
+    FencedGuard, FencingToken, LockOptions, Locker, LockerBuilder, NodeState, internal::Marker,
 };
 use tokio::runtime::Runtime;
 
@@ -30,7 +30,7 @@ fn fence(resource: &str) -> String {
 /// Connects, and waits until all nodes vote.
 async fn connect(builder: LockerBuilder, fleet: &Fleet) -> Locker {
     let builder = match fleet.urls().as_slice() {
-        [url] => builder.single_node(url),
+        [url] => builder.urls(url),
         urls => builder.nodes(urls),
     };
     connect_all(builder).await
@@ -48,15 +48,15 @@ fn locks(server: &Server) -> Vec<String> {
 }
 
 fn number(server: &Server, key: &str) -> Option<u64> {
-    server.get(key).map(|text| text.trim_end_matches(".0").parse().expect("a number"))
+    server.get(key).map(|text| text.parse().expect("a number"))
 }
 
-/// Acquires, releases, and returns the token and whether it took a second round.
-async fn pair(locker: &Locker) -> (FencingToken, bool) {
+/// Acquires, releases, and returns the token.
+async fn pair(locker: &Locker) -> FencingToken {
     let guard = locker.try_acquire_fenced("r").await.unwrap();
-    let seen = (guard.token(), guard.was_raised());
+    let token = guard.token();
     guard.release().await.unwrap();
-    seen
+    token
 }
 
 /// Waits until all nodes have executed what they were sent.
@@ -69,7 +69,7 @@ fn settled(locker: &Locker) {
 async fn unlimited_counter_retention_is_accepted() {
     let fleet = Fleet::start(1);
     let locker = connect(builder().fence_idle_ttl(Duration::MAX), &fleet).await;
-    assert!(pair(&locker).await.0 > FencingToken::new(0));
+    assert!(pair(&locker).await > FencingToken::new(0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -90,9 +90,7 @@ async fn repair_restores_the_token() {
     assert!(number(&fleet[0], MAX) >= Some(token));
     guard.release().await.unwrap();
     settled(&locker);
-    // The repaired node confirms the next token without a second round.
-    let (next, was_raised) = pair(&locker).await;
-    assert!(next.get() > token && !was_raised);
+    assert!(pair(&locker).await.get() > token);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -102,7 +100,7 @@ async fn out_of_memory_fails_acquire_cleanly_and_allows_release() {
     let locker = connect(builder(), &fleet).await;
     let held = locker.try_acquire_fenced("held").await.unwrap();
     let plain = locker.try_acquire("plain").await.unwrap();
-    let token = pair(&locker).await.0;
+    let token = pair(&locker).await;
     settled(&locker);
     // Cover counters within a step and at a step boundary, and a new counter.
     let step = token.get().next_multiple_of(64);
@@ -144,7 +142,7 @@ async fn out_of_memory_fails_acquire_cleanly_and_allows_release() {
     for server in &fleet {
         server.command(&["CONFIG", "SET", "maxmemory", "0"]);
     }
-    assert!(pair(&locker).await.0 > token);
+    assert!(pair(&locker).await > token);
 }
 
 // Data loss.
@@ -163,7 +161,7 @@ async fn grows_after_losses(keeps_old_copy: bool) {
                 settled(&locker);
                 assert_eq!(fleet[index].command(&["SAVE"]), Reply::Text("OK".to_owned()));
             }
-            last = pair(&locker).await.0.max(last);
+            last = pair(&locker).await.max(last);
         }
         settled(&locker);
         fleet[index].restart();
@@ -178,7 +176,7 @@ async fn grows_after_losses(keeps_old_copy: bool) {
         assert!(learned >= last.get(), "{learned} below {last}");
     }
     fleet[0].kill();
-    let (token, _) = pair(&locker).await;
+    let token = pair(&locker).await;
     assert!(token > last, "{token} after {last}");
 }
 

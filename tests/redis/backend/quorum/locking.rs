@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorumlock::{ExtendError, Locker, NodeOutcome, NodeReports, ReleaseError, node::Answer};
+use quorumlock::{Answer, ExtendError, Locker, NodeOutcome, NodeReports, ReleaseError};
 
 use crate::support::{
     Fleet, Server,
@@ -51,12 +51,8 @@ async fn key_names_the_resource_and_stores_the_owner() {
 #[tokio::test(flavor = "multi_thread")]
 async fn url_selects_the_database() {
     let server = Server::start();
-    let locker = Locker::builder()
-        .single_node(format!("{}/3", server.url()))
-        .new_fleet()
-        .connect()
-        .await
-        .unwrap();
+    let locker =
+        Locker::builder().urls(&format!("{}/3", server.url())).new_fleet().connect().await.unwrap();
     let guard = locker.acquire("a").await.unwrap();
     let keyspace = server.info("keyspace");
     assert_eq!(keyspace.keys().collect::<Vec<_>>(), ["db3"]);
@@ -82,7 +78,7 @@ async fn guard_reports_granting_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_node_locks_by_the_same_rules() {
     let server = Server::start();
-    let locker = builder().max_ttl(TTL * 2).single_node(server.url()).connect().await.unwrap();
+    let locker = builder().max_ttl(TTL * 2).urls(&server.url()).connect().await.unwrap();
     let mut guard = locker.acquire("a").await.unwrap();
     assert!(locker.try_acquire("a").await.unwrap_err().is_contended());
     guard.extend(TTL * 2).await.unwrap();
@@ -98,7 +94,7 @@ async fn one_node_locks_by_the_same_rules() {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_node_that_dies_is_an_outage() {
     let server = Server::start();
-    let locker = builder().single_node(server.url()).connect().await.unwrap();
+    let locker = builder().urls(&server.url()).connect().await.unwrap();
     let mut guard = locker.acquire("a").await.unwrap();
     assert_eq!(decisive(&guard.nodes()), [DONE]);
     server.kill();

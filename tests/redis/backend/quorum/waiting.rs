@@ -220,10 +220,9 @@ async fn acquires_within(limit: Duration, fleet: &Fleet, changes: &[&str]) {
     eventually_async("nothing to be left", HALF_TTL, clean).await;
 }
 
-/// Revokes the permissions that protocol v1 did not need.
+/// Revokes the permissions for the wait queue.
 const NEW: [&str; 4] = ["-time", "-zadd", "-zpopmin", "-zremrangebylex"];
 
-// Uses the ACL documented for protocol v1.
 #[tokio::test]
 async fn waiter_polls_and_warns_without_queue_permissions() {
     let fleet = Fleet::start(3);
@@ -247,11 +246,11 @@ async fn lock_is_handed_off_under_a_prefix_with_whitespace() {
     let server = Server::start();
     for prefix in ["billing service:", "a\tb\nc\x0bd\x0ce\rf:", " ", "100% (\u{a0}é):"] {
         let builder = builder().key_prefix(prefix);
-        let locker = builder.single_node(server.url()).connect().await.unwrap();
+        let locker = builder.urls(&server.url()).connect().await.unwrap();
         let (held, waiting) = (hold(&locker).await, wait(&locker));
         let queue = format!("{prefix}wait:r");
         eventually_async("the waiter", HALF_TTL, || server.exists(&queue)).await;
-        // Earlier releases split an entry at any whitespace.
+        // The scripts split an entry at any whitespace.
         let entry = server
             .command(&["ZRANGE", &queue, "0", "0"])
             .into_array()
@@ -259,12 +258,7 @@ async fn lock_is_handed_off_under_a_prefix_with_whitespace() {
             .into_text()
             .unwrap();
         assert_eq!(entry.split([' ', '\t', '\n', '\x0b', '\x0c', '\r']).count(), 7, "{entry}");
-        // They also add entries whose channel contains the prefix, and these have no subscriber here.
-        let now = entry.split(' ').nth(1).unwrap();
-        let released = format!("{:032}@old {now} 0 10000 {prefix}to:0123456789abcdef 1 0", 0);
-        for other in [released.as_str(), "00 not an entry"] {
-            server.command(&["ZADD", &queue, "0", other]);
-        }
+        server.command(&["ZADD", &queue, "0", "00 not an entry"]);
         let owner = held.owner_id().to_string();
         held.release().await.unwrap();
         let next = server.get(&format!("{prefix}lock:r")).expect("a hand-off");

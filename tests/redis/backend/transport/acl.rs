@@ -272,7 +272,7 @@ async fn missing_command_is_named_in_the_error() {
     if !checks_permissions(&server) {
         return;
     }
-    let connected = Locker::builder().new_fleet().single_node(server.url()).connect().await;
+    let connected = Locker::builder().new_fleet().urls(&server.url()).connect().await;
     let message = connected.expect_err("a refusal").to_string();
     assert!(message.contains("disabled or renamed PEXPIRE"), "{message}");
 }

@@ -26,7 +26,7 @@ fn builder(ttl: Duration) -> LockerBuilder {
 }
 
 async fn connect(url: &str, ttl: Duration) -> Locker {
-    builder(ttl).single_node(url).connect().await.unwrap()
+    builder(ttl).urls(url).connect().await.unwrap()
 }
 
 /// Starts two servers, mock sentinels that report the first as master, and a client.
@@ -34,7 +34,7 @@ async fn master_and_next(builder: LockerBuilder) -> (Server, Server, MockSentine
     let [master, next] = [Server::start(), Server::start()];
     let sentinels = MockSentinels::start(master.port());
     start_fleet(&sentinels.url());
-    let locker = builder.single_node(sentinels.url()).connect().await.unwrap();
+    let locker = builder.urls(&sentinels.url()).connect().await.unwrap();
     // An unconfirmed release completes in the background.
     locker.acquire("r").await.unwrap().release().await.ok();
     (master, next, sentinels, locker)
@@ -87,6 +87,28 @@ async fn slow_sentinel_replaces_an_unresponsive_one() {
     while locker.try_acquire("r").await.is_err() {
         assert!(since.elapsed() < LIMIT, "no vote counts any more");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn overlapping_rounds_need_no_new_connection() {
+    let master = Server::start();
+    let sentinels = MockSentinels::start(master.port());
+    let locker = builder(10 * TTL).urls(&sentinels.url()).new_fleet().connect().await.unwrap();
+    let mut guard = locker.acquire("r").await.unwrap();
+    sentinels.stall_handshakes();
+    sentinels.delay(QUERY_TIMEOUT / 20);
+
+    // The rounds of the renewals overlap with those of the acquisitions.
+    let extend = async {
+        for _ in 0..10 {
+            guard.extend(10 * TTL).await.unwrap();
+        }
+    };
+    let acquire = futures::future::join_all((0..10_u32).map(async |index| {
+        sleep(QUERY_TIMEOUT / 50 * index).await;
+        locker.try_acquire(&index.to_string()).await.unwrap()
+    }));
+    tokio::join!(extend, acquire);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -161,7 +183,7 @@ async fn vote_is_confirmed_by_the_first_master_query_sent_after_it() {
     let [master, next] = [Server::start(), Server::start()];
     let sentinels = MockSentinels::start(master.port());
     let builder =
-        Locker::builder().single_node(sentinels.url()).new_fleet().ttl(10 * TTL).max_ttl(10 * TTL);
+        Locker::builder().urls(&sentinels.url()).new_fleet().ttl(10 * TTL).max_ttl(10 * TTL);
     let locker = builder.node_timeout(TTL).connect().await.unwrap();
     locker.acquire("r").await.unwrap().release().await.unwrap();
     sentinels.delay(DELAY);

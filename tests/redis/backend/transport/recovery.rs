@@ -3,11 +3,8 @@
 use std::time::Duration;
 
 use quorumlock::{
-    Locker,
-    node::{
-        FleetKeys, Inspection, InspectionScope, Link, Node, NodeFailure,
-        redis::{RedisLink, RedisNode},
-    },
+    Locker, NodeFailure,
+    internal::{FleetKeys, Inspection, InspectionScope, Link, Node, RedisLink, RedisNode},
 };
 
 use crate::support::{
@@ -38,7 +35,7 @@ fn node(url: &str) -> RedisNode {
 
 async fn inspect(link: &RedisLink) -> Result<Inspection, NodeFailure> {
     let scope = InspectionScope { scripts: true, durability: false };
-    link.look(&FleetKeys::with_prefix("quorumlock:"), scope, TIMEOUT).await
+    link.inspect(&FleetKeys::with_prefix("quorumlock:"), scope, TIMEOUT).await
 }
 
 /// Whether a new connection subscribes during its first inspection.
@@ -130,7 +127,7 @@ async fn connection_opened_during_loading_subscribes_afterwards() {
     let proxy = Proxy::start(server.port());
     proxy.rewrite_once("\nloading:0", "\nloading:1");
     let builder = Locker::builder().new_fleet().connect_timeout(TIMEOUT);
-    let locker = builder.single_node(proxy.url()).connect().await.unwrap();
+    let locker = builder.urls(&proxy.url()).connect().await.unwrap();
     eventually_async("admission", TIMEOUT, || all_vote(&locker)).await;
     assert_eq!(proxy.pending_rewrites(), 0);
     assert!(has_subscriber(&server));
@@ -225,7 +222,7 @@ async fn proxy_that_never_accepts_a_subscription_still_serves_locks() {
     let proxy = Proxy::start(server.port());
     (0..1_000).for_each(|_| proxy.rewrite_once("$9\r\nSUBSCRIBE", "$4\r\nQUIT"));
     let builder = Locker::builder().new_fleet().connect_timeout(TIMEOUT);
-    let locker = builder.single_node(proxy.url()).connect().await.unwrap();
+    let locker = builder.urls(&proxy.url()).connect().await.unwrap();
     drop(locker.acquire("r").await.unwrap());
     assert!(!has_subscriber(&server));
 }

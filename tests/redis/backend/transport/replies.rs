@@ -1,8 +1,8 @@
 //! Replies that are matched to the wrong request.
 
 use quorumlock::{
-    Key, OwnerId,
-    node::{Node, NodeFailure, Operation, redis::RedisNode},
+    NodeFailure, OwnerId,
+    internal::{Key, Node, Operation, RedisNode},
 };
 
 use crate::support::{Proxy, Server, admit::Admitted, eventually, timing::LIMIT};
@@ -43,11 +43,11 @@ async fn reply_to_another_batch_is_not_a_vote() {
 
     proxy.drop_replies();
     let all = vec![acquire("held"), acquire("held")];
-    let refused = tokio::spawn(link.call_together(all, LIMIT));
+    let refused = tokio::spawn(link.call_batch(all, LIMIT));
     eventually("the refusal to be lost", LIMIT, || proxy.swallowed_bytes() > 0);
     proxy.pass();
     let all = vec![acquire("free-1"), acquire("free-2")];
-    let granted = tokio::spawn(link.call_together(all, LIMIT));
+    let granted = tokio::spawn(link.call_batch(all, LIMIT));
 
     let out_of_step =
         NodeFailure::Disconnected { cause: "a reply did not match its request".to_owned() };

@@ -44,7 +44,7 @@ async fn first_job_after_a_restart_waits_out_the_quarantine() {
 async fn job_waits_out_a_quarantine_that_its_own_request_reveals() {
     let cluster = new_cluster(1);
     // The wait is shorter than the quarantine, so ordinary retries would give up first.
-    let locker = Locker::builder().sim(&cluster).wait(MS(1_000)).connect().await.unwrap();
+    let locker = Locker::builder().sim(&cluster).wait_timeout(MS(1_000)).connect().await.unwrap();
     cluster.flush_all(0);
     assert_eq!(run_job(&locker).await, Once::Ran(()));
 }

@@ -16,7 +16,7 @@ const TTL: Duration = Duration::from_secs(10);
 const KEY: &str = "quorumlock:lock:r";
 
 async fn ready_client(cluster: &SimCluster) -> (SimClient, Locker) {
-    let (client, locker) = process_with(cluster, Locker::builder().wait(4 * TTL)).await;
+    let (client, locker) = process_with(cluster, Locker::builder().wait_timeout(4 * TTL)).await;
     locker.wait_until_ready().await.unwrap();
     (client, locker)
 }

@@ -20,7 +20,7 @@ const NOPERM: &str = "NOPERM this user has no permissions to run this command";
 const BUSY: &str = "BUSY Redis is busy running a script";
 
 fn with_ttl(ttl: Duration) -> LockerBuilder {
-    new_fleet().ttl(ttl).max_ttl(ttl).wait(SECS(600))
+    new_fleet().ttl(ttl).max_ttl(ttl).wait_timeout(SECS(600))
 }
 
 fn set_error(cluster: &SimCluster, error: Option<&str>) {
@@ -118,7 +118,7 @@ async fn loading_server_is_named_in_errors_and_states() {
     for (nodes, has_pending_release) in [(1, false), (1, true), (3, false)] {
         let cluster = seeded_cluster(nodes, 0);
         let client = cluster.client();
-        let locker = connect_in(&client, with_ttl(SECS(60)).wait(SECS(8))).await;
+        let locker = connect_in(&client, with_ttl(SECS(60)).wait_timeout(SECS(8))).await;
         let guard = locker.acquire("held").await.unwrap();
         set_error(&cluster, Some(LOADING));
         let _guard = (!has_pending_release).then_some(guard);

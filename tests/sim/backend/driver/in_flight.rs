@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::{StreamExt, future::join_all, stream};
-use quorumlock::{AcquireError, LockGuard, Locker, node::NodeFailure};
+use quorumlock::{AcquireError, LockGuard, Locker, NodeFailure};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -54,7 +54,7 @@ async fn waiters_beyond_the_capacity_leave_room_for_other_callers() {
 async fn callers_of_one_lock_leave_room_for_another_lock() {
     for wait_ms in [0, 30_000] {
         let cluster = new_cluster(3);
-        let builder = new_fleet().max_in_flight(16).wait(MS(wait_ms));
+        let builder = new_fleet().max_in_flight(16).wait_timeout(MS(wait_ms));
         let (_, locker) = process_with(&cluster, builder).await;
         let load = join_all((0..50).map(async |_| locker.acquire("r").await.map(drop)));
         let (load, other) = futures::future::join(load, locker.try_acquire("other")).await;
@@ -88,7 +88,7 @@ async fn release_is_sent_while_acquires_fill_the_capacity() {
 async fn failing_and_expiring_waiters_do_not_flood_a_node() {
     for crashed in [0, 2] {
         let cluster = new_cluster(3);
-        let builder = new_fleet().max_in_flight(16).wait(MS(100));
+        let builder = new_fleet().max_in_flight(16).wait_timeout(MS(100));
         let (process, locker) = process_with(&cluster, builder).await;
         (0..crashed).for_each(|node| cluster.crash(node));
         sleep(MS(10)).await;

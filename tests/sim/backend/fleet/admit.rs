@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use quorumlock::{
-    AdmitError, LockOptions, Locker, LockerBuilder, NodeState,
+    LockOptions, Locker, LockerBuilder, NodeState,
+    internal::AdmitError,
     sim::{LinkFaults, Persistence, SimCluster},
 };
 use tokio::time::{Instant, sleep};
@@ -289,7 +290,7 @@ async fn admit_changes_no_node_if_one_announcement_was_replaced() {
     client_with_long_record(&cluster).await.shutdown().await;
     restart(&cluster, 0..3).await;
     drop(connect_despite_quarantine(long_program().sim(&cluster)).await);
-    // The command of version 0.1.3 replaces every line that begins like its number.
+    // Replace the announcement on the last node, as an objection does.
     let announce = async {
         sleep(SECS(5)).await;
         let announced = marker(&cluster, 2);

@@ -16,7 +16,7 @@ use crate::{
 };
 
 fn builder(cluster: &SimCluster) -> LockerBuilder {
-    Locker::builder().new_fleet().wait(MS(600_000)).sim(cluster)
+    Locker::builder().new_fleet().wait_timeout(MS(600_000)).sim(cluster)
 }
 
 async fn raw(cluster: &SimCluster) -> Locker {

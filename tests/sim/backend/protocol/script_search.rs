@@ -5,9 +5,9 @@
 //! counts.
 
 use quorumlock::{
-    FencingToken, Key, OwnerId,
-    node::{AdmissionEpoch, FleetKeys, Link, Node, Operation},
-    sim::{LinkFaults, SimCluster, SimLink},
+    FencingToken, OwnerId,
+    internal::{ExpectedMarker, FleetKeys, Key, Link, Node, Operation, SimLink},
+    sim::{LinkFaults, SimCluster},
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::{Duration, sleep};
@@ -83,7 +83,7 @@ async fn connect(cluster: &SimCluster) -> Admitted<SimLink> {
     let client = cluster.client();
     client.set_link(0, LinkFaults::latency(0, 0));
     let link = client.nodes(LIMIT)[0].connect(&[]).await.unwrap();
-    Admitted::admit(link).await.called("me")
+    Admitted::admit(link).await.with_identity("me")
 }
 
 /// Returns the index of the first step that breaks the invariant.
@@ -91,7 +91,7 @@ async fn play(steps: &[(Step, usize)], denied: Option<&str>) -> Option<usize> {
     let cluster = new_cluster(1);
     let link = connect(&cluster).await;
     denied.inspect(|command| cluster.deny_command(0, command));
-    let no_marker_id = AdmissionEpoch::none(&FleetKeys::with_prefix("test:").called("me"));
+    let no_marker_id = ExpectedMarker::none(&FleetKeys::with_prefix("test:").with_identity("me"));
     // An owner's rank is its position in the queue. Its successors keep that rank.
     let mut ids: Vec<OwnerId> = (0..3 * (steps.len() + 1)).map(|_| OwnerId::random()).collect();
     ids.sort_unstable();
@@ -205,7 +205,7 @@ async fn release_without_a_hand_off_keeps_the_queue() {
     let mut expected = cluster.keys(0);
     expected.remove(KEY).unwrap();
 
-    let no_marker_id = AdmissionEpoch::none(&FleetKeys::with_prefix("test:").called("me"));
+    let no_marker_id = ExpectedMarker::none(&FleetKeys::with_prefix("test:").with_identity("me"));
     let release = Operation::Release { key: Key::new(KEY), owner: holder.id };
     link.link.call(&release, &no_marker_id).await.unwrap();
     assert_eq!(cluster.keys(0), expected);

@@ -55,7 +55,7 @@ async fn tokens_increase_and_take_one_round_trip() {
             let (guard, took) = timed(clients[turn % 2].try_acquire_fenced("r")).await;
             let guard = guard.unwrap();
             assert!(guard.token() > last, "{nodes} nodes: {} after {last}", guard.token());
-            assert_eq!((took, guard.was_raised()), (ROUND_TRIP, false));
+            assert_eq!(took, ROUND_TRIP);
             last = guard.token();
             guard.release().await.unwrap();
             pass(ROUND_TRIP).await;

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use quorumlock::{ExtendError, Locker, node::NodeFailure, sim::LinkFaults};
+use quorumlock::{ExtendError, Locker, NodeFailure, sim::LinkFaults};
 
 use crate::fixture::{
     NODE_TIMEOUT, ONE_WAY, ROUND_TRIP, connect_in, connect_with, failed, holders, impatient,

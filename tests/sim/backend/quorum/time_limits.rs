@@ -23,7 +23,8 @@ async fn assert_ends_within(limit: Duration, call: impl AsyncFn(&Locker)) {
             let cluster = seeded_cluster(3, onset);
             let client = cluster.client();
             let builder = Locker::builder().new_fleet().sim_client(&client);
-            let locker = builder.wait(WAIT).node_timeout(NODE_TIMEOUT).connect().await.unwrap();
+            let locker =
+                builder.wait_timeout(WAIT).node_timeout(NODE_TIMEOUT).connect().await.unwrap();
             let fault = async {
                 if onset > 0 {
                     sleep(MS(onset)).await;

@@ -9,8 +9,8 @@ use quorumlock::{
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    fixture::{DEFAULT_TTL, one_client, succeed},
-    support::timing::{HOUR, SECOND},
+    fixture::{DEFAULT_TTL, one_client},
+    support::timing::SECOND,
 };
 
 #[tokio::test(start_paused = true)]
@@ -39,18 +39,6 @@ async fn options_apply_to_every_recipe_of_the_handle_only() {
     let invalid = locker.with_options(LockOptions::new().ttl(Duration::ZERO));
     let scheduled = invalid.schedule("a", Schedule::every(DEFAULT_TTL), async |_, _| Err("ran"));
     assert!(matches!(scheduled.now_or_never(), Some(Err(AcquireError::Options(_)))));
-}
-
-#[tokio::test(start_paused = true)]
-async fn wait_timeout_has_two_names() {
-    let builder = || Locker::builder().urls("memory://");
-    for builder in [builder().wait_timeout(HOUR / 60), builder().wait(HOUR / 60)] {
-        let locker = builder.connect().await.unwrap();
-        let (_guard, started) = (locker.acquire("r").await.unwrap(), Instant::now());
-        let error = locker.run("r", succeed).await.unwrap_err();
-        assert!(error.is_contended() && !error.is_lost());
-        assert_eq!(started.elapsed().as_secs(), 60);
-    }
 }
 
 #[tokio::test(start_paused = true)]

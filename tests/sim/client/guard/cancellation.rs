@@ -3,7 +3,6 @@
 use std::{
     cell::RefCell,
     future::{Ready, pending, ready},
-    ops::ControlFlow,
     panic::AssertUnwindSafe,
     pin::pin,
 };
@@ -43,8 +42,7 @@ enum Ending {
     Returns,
 }
 
-const OWNERS: [&str; 8] =
-    ["run", "try_run", "once", "once_per", "lead_with", "lead", "with_lock", "schedule"];
+const OWNERS: [&str; 6] = ["run", "try_run", "once", "once_per", "lead_with", "schedule"];
 
 /// Calls `method` on the lock of the same name.
 fn call<'a>(
@@ -70,14 +68,6 @@ fn call<'a>(
         }
         "lead_with" => {
             locker.lead_with(method, async move |g| work(g).await).map(drop).boxed_local()
-        }
-        "lead" => {
-            let term = async move |g: &mut FencedGuard| ControlFlow::Break(work(g).await);
-            locker.lead(method, term).map(drop).boxed_local()
-        }
-        "with_lock" => {
-            let body = async move |g: &mut LockGuard| work(g).await;
-            locker.with_lock(method, LockOptions::new(), body).map(drop).boxed_local()
         }
         _ => {
             let job = async move |g: &FencedGuard, _| work(g).await;

@@ -145,7 +145,7 @@ async fn timeout_names_the_holder() {
     let store = quorumlock::store::MemoryStore::new();
     for uses_store in [false, true] {
         let connect = async |identity: &str| {
-            let builder = Locker::builder().sim(&cluster).identity(identity).wait(SECOND);
+            let builder = Locker::builder().sim(&cluster).identity(identity).wait_timeout(SECOND);
             let builder =
                 if uses_store { builder.store(store.clone()) } else { builder.new_fleet() };
             builder.connect().await.unwrap()

@@ -329,7 +329,8 @@ async fn listed_node_gets_the_release_when_it_returns() {
 async fn failed_attempt_keeps_a_ticket_after_the_clocks_were_set_back() {
     let cluster = new_cluster(3);
     let process = cluster.client();
-    let cut_off = Locker::builder().sim_client(&process).wait(SECS(1)).connect().await.unwrap();
+    let cut_off =
+        Locker::builder().sim_client(&process).wait_timeout(SECS(1)).connect().await.unwrap();
     (0..2).for_each(|node| process.set_link(node, LinkFaults::partitioned()));
     (0..2).for_each(|node| cluster.jump_clock(node, -600_000));
     sleep(SECS(10)).await;

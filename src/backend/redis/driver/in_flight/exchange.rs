@@ -8,7 +8,7 @@ use super::Received;
 use crate::{
     backend::redis::{
         driver::batch::Queued,
-        protocol::{AdmissionEpoch, Link},
+        protocol::{ExpectedMarker, Link},
         safety::{AdmittedId, Reply, Sent},
     },
     runtime::FutureSet,
@@ -30,7 +30,7 @@ pub(super) fn call<L: Link>(
     link: &L,
     Queued { id, cleared }: Queued,
     marker_id: Option<&AdmittedId>,
-    none: &AdmissionEpoch,
+    none: &ExpectedMarker,
 ) {
     let response = link.call(cleared.operation(), cleared.epoch(marker_id).unwrap_or(none));
     let (_, sent) = cleared.into_sent();

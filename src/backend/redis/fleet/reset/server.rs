@@ -11,7 +11,7 @@ use crate::{
         interface::RecordKind,
         redis::{
             protocol::{
-                AdmissionEpoch, FleetKeys, Inspection, InspectionScope, Link, Marker, Node,
+                ExpectedMarker, FleetKeys, Inspection, InspectionScope, Link, Marker, Node,
                 Operation, admin::Admin, raw_keys::is_own_value,
             },
             safety::admission::refusal::check_server,
@@ -134,7 +134,7 @@ impl<'a, N: Node + Admin> Server<'a, N> {
     }
 
     pub(crate) async fn write(&self, kind: RecordKind, entries: &[Entry]) -> Result<(), Failed> {
-        let marker_id = AdmissionEpoch::none(self.keys);
+        let marker_id = ExpectedMarker::none(self.keys);
         for batch in entries.chunks(BATCH) {
             let writes = batch.iter().map(|entry| {
                 let key = self.keys.key(kind, &entry.name);

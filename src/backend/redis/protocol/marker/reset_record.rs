@@ -59,6 +59,6 @@ impl Marker {
 
     /// Returns the numbers of the resets that led to this marker.
     pub(crate) fn resets(&self) -> impl Iterator<Item = u64> {
-        self.recorded_resets().chain((self.members == RETIRED).then_some(self.floor))
+        self.resets.iter().copied().chain((self.members == RETIRED).then_some(self.floor))
     }
 }

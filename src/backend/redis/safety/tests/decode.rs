@@ -28,7 +28,6 @@ fn replies_parse_as_documented() {
     let (key, owner) = (Key::new("k"), OwnerId::random());
     let release = Operation::Release { key, owner };
     assert_eq!(answer("1 0 x", &release), Some(Answer::Done));
-    assert_eq!(answer("1 1 x", &release), Some(Answer::PassedOn));
     assert_eq!(answer("1 -2 x", &release), None);
     let limit = Some(Answer::Counted(FencingToken::MAX));
     assert_eq!(answer("1 9007199254740991 x", &fenced), limit);

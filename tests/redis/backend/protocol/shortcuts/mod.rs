@@ -6,7 +6,7 @@ mod steps;
 use std::{cell::RefCell, collections::BTreeSet, thread, time::Duration};
 
 use proptest::{prelude::*, sample::select, test_runner::TestRunner};
-use quorumlock::{node::script::Script, sim::mirrored_script};
+use quorumlock::{internal::script::Script, sim::mirrored_script};
 
 use self::{
     side::Side,
@@ -37,7 +37,7 @@ fn without_fast_paths(script: &str) -> String {
 
 impl Comparison {
     fn plain() -> Self {
-        let script = Script::Together.text();
+        let script = Script::Batch.text();
         let general = without_fast_paths(script);
         Self { tested: Side::start(script), general: Side::start(&general), is_evicting: false }
     }
@@ -184,7 +184,7 @@ fn grouped_renewal_keeps_a_later_deadline() {
 
 #[test]
 fn grouped_raise_on_a_full_server_confirms_no_token() {
-    let side = Side::start(Script::Together.text());
+    let side = Side::start(Script::Batch.text());
     let owner = OWNERS[1];
     // The max already exceeds the token, so the counter is the only write.
     side.command(&["MSET", "marker", MARKER_ID, "max", "900", "lock:a", owner, "fence:a", "65.0"]);

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use quorumlock::node::script::Script;
+use quorumlock::internal::script::Script;
 
 use super::steps::{Group, MARKER_ID, OWNERS, Operation};
 use crate::support::{Conn, Reply, Server};
@@ -17,8 +17,6 @@ pub(super) struct Side {
     client: RefCell<Conn>,
     /// The digests of the scripts for a batch, one acquisition and one release.
     digests: [String; 3],
-    /// Receives the notification of a release that yields to protocol v1.
-    _v1_waiter: Conn,
 }
 
 impl Side {
@@ -43,7 +41,6 @@ impl Side {
             admin: connect(&["PING"]).into(),
             client: connect(&["AUTH", "client", "any"]).into(),
             digests,
-            _v1_waiter: connect(&["SUBSCRIBE", "lock:a/---"]),
             _server: server,
         }
     }

@@ -20,7 +20,7 @@ const NUMBERS: [&str; 11] = [
     "70.5",
     "x",
 ];
-/// The first ID yields to protocol v1 waiters, and the last sweeps the mirror.
+/// The last ID sweeps the mirror.
 pub(super) const OWNERS: [&str; 3] = [
     "11111111111111111111111111111110@me",
     "22222222222222222222222222222222@me",

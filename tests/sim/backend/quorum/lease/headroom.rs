@@ -63,7 +63,7 @@ async fn throttled_waiters_stop_at_the_limit_and_continue_after_releases() {
     let cluster = new_cluster(3);
     let client = cluster.client();
     (0..3).for_each(|node| client.set_link(node, LinkFaults::latency(40, 40)));
-    let builder = builder(&client).max_in_flight(8).node_timeout(MS(400)).wait(TTL * 100);
+    let builder = builder(&client).max_in_flight(8).node_timeout(MS(400)).wait_timeout(TTL * 100);
     let locker = builder.connect().await.unwrap();
 
     let take = async |index: u32| locker.acquire(&index.to_string()).await.unwrap();

@@ -19,7 +19,7 @@ impl Scene {
         let cluster = seeded_cluster(3, phase.into());
         let [holder, waiter] = [cluster.client(), cluster.client()];
         let locker = builder(&holder).connect().await.unwrap();
-        let patient = builder(&waiter).wait(Duration::MAX).connect().await.unwrap();
+        let patient = builder(&waiter).wait_timeout(Duration::MAX).connect().await.unwrap();
         (0..3).for_each(|node| cluster.set_key(node, KEY, Some("another"), Some(MS(100))));
         let process = waiter.clone();
         let wait = async move { patient.acquire("r").await.unwrap() };

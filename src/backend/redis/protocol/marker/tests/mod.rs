@@ -17,17 +17,17 @@ fn marker_round_trips() {
          members: 10.0.0.1:6379,10.0.0.2:6379\nmax_ttl_ms: 60000\nfloor: 7"
     );
     let marker = Marker::parse(&released).unwrap();
-    assert_eq!((marker.longest_ttl_ms, marker.longest()), (None, 60_000));
-    assert_eq!(marker.to_string(), released);
+    assert_eq!(marker.longest_ttl_ms, 60_000);
 
-    let own = format!("{released}\nlongest_ttl_ms: 10000\nreleased_max_ttl_ms: 60000");
-    let own = format!("{own}\nevicted_keys: 7\nreplid2: 0a1b\nfailover: 3");
-    let later = format!("{own}\nof a later version: x\n\nlongest_ttl_ms: no number");
+    let own =
+        format!("{released}\nlongest_ttl_ms: 10000\nevicted_keys: 7\nreplid2: 0a1b\nfailover: 3");
+    let later =
+        format!("{own}\nof a later version: x\n\nlongest_ttl_ms: no number\ncause: {ID} new");
     for text in [own, later] {
         let marker = Marker::parse(&text).unwrap();
-        assert_eq!((marker.longest(), marker.released_max_ttl_ms), (10_000, Some(60_000)));
-        let reign = FailoverEpoch { failover: 3, replid2: "0a1b".to_owned() };
-        assert_eq!((marker.evicted, &marker.reign), (Some(7), &Some(reign)));
+        assert_eq!(marker.longest_ttl_ms, 10_000);
+        let failover_epoch = FailoverEpoch { failover: 3, replid2: "0a1b".to_owned() };
+        assert_eq!((marker.evicted, &marker.failover_epoch), (Some(7), &Some(failover_epoch)));
         assert_eq!(marker.to_string(), text);
         let waiting = Marker { state: MarkState::Waiting, ..marker };
         assert_eq!(Marker::parse(&waiting.to_string()), Some(waiting));
@@ -41,7 +41,7 @@ fn marker_id_matches_only_an_admitted_marker() {
     };
     let keys = FleetKeys::with_prefix("q:");
     for state in ["admitted", "waiting"] {
-        let mark = Marker::parse(&text(state)).unwrap().ballot(&keys).mark;
+        let mark = Marker::parse(&text(state)).unwrap().to_expected(&keys).mark;
         assert_eq!(mark.len(), 48, "the scripts compare 48 characters");
         assert_eq!(text(state).starts_with(&mark), state == "admitted");
     }
@@ -81,9 +81,5 @@ fn date_is_bound_to_the_id_and_ends_with_the_quarantine() {
 
     let copy = Marker { id: "e".repeat(32), ..marker.clone() };
     assert_eq!(copy.since_ms(), None);
-
-    let of_previous_release = Marker { others: vec![format!("young: {ID}")], ..plain.clone() };
-    for marker in [marker, of_previous_release] {
-        assert_eq!(marker.without_quarantine_lines(), plain);
-    }
+    assert_eq!(marker.without_quarantine_lines(), plain);
 }

@@ -134,24 +134,48 @@ fn parse(text: &str) -> Marker {
     Marker::parse(text).unwrap()
 }
 
-/// Returns the marker in `text` without the lines that have no field.
-fn fields(text: &str) -> Marker {
-    Marker { others: Vec::new(), ..parse(text) }
-}
-
 #[test]
-fn stored_markers_are_rewritten_byte_for_byte() {
+fn stored_markers_are_understood_and_rewritten_whole() {
     for text in STORED {
-        assert_eq!(parse(text).to_string(), text);
-        for line in text.lines().skip(1) {
-            let mut kinds = Line::ALL.iter().filter(|kind| **kind != Line::Id);
-            assert!(kinds.any(|kind| kind.value(line).is_some()), "{line} is not in the table");
+        assert_eq!(parse(text).unknown_lines, [""; 0], "{text}");
+        let kept = text.lines().filter(|line| !line.starts_with("released_max_ttl_ms: "));
+        let mut expected = kept.collect::<Vec<_>>().join("\n");
+        if text == V0_1_0 {
+            expected.push_str("\nlongest_ttl_ms: 60000");
         }
+        assert_eq!(parse(text).to_string(), expected);
     }
 }
 
 #[test]
-fn markers_of_0_1_0_have_only_the_required_lines() {
+fn order_of_optional_lines_does_not_matter() {
+    let lines = [
+        "mirror: 0a".to_owned(),
+        format!("cause: {ID} evicted keys"),
+        "unmirrored_for_ms: 5000".to_owned(),
+        format!("since_ms: {ID} 7"),
+        "resets: 9 8".to_owned(),
+        format!("initial: {ID}"),
+        format!("continues: {ID} f00c"),
+        "held_ttl_ms: 9000".to_owned(),
+        format!("held_ttl_ms: announced by {ID}"),
+        "ttls_cleared: 4".to_owned(),
+        "watched: by a fleet reset".to_owned(),
+        "of a later version: x".to_owned(),
+    ];
+    let in_order = format!("{V0_1_2_ADMITTED}\n{}", lines.join("\n"));
+    let reversed: Vec<_> = lines.into_iter().rev().collect();
+    let marker = parse(&format!("{V0_1_2_ADMITTED}\nyoung: {ID}\n{}", reversed.join("\n")));
+
+    assert_eq!(marker.to_string(), in_order);
+    assert_eq!(marker.unknown_lines, ["of a later version: x"]);
+    assert_eq!((marker.held_ttl_ms, marker.announced_by.as_deref()), (Some(9_000), Some(ID)));
+    assert_eq!((marker.unmirrored_for_ms, marker.ttls_cleared), (Some(5_000), Some(4)));
+    assert_eq!((marker.resets, marker.is_watched), (vec![9, 8], true));
+}
+
+#[test]
+fn marker_of_format_1_records_its_longest_ttl_in_max_ttl() {
     let marker = Marker {
         id: "38f511828ec194871b5cc07bed9ec5ab".to_owned(),
         state: MarkState::Admitted,
@@ -159,63 +183,49 @@ fn markers_of_0_1_0_have_only_the_required_lines() {
         node: NodeName::new("a"),
         members: "a,b,c".to_owned(),
         max_ttl_ms: 60_000,
-        floor: 0,
+        longest_ttl_ms: 60_000,
         ..Marker::blank()
     };
     assert_eq!(parse(V0_1_0), marker);
-    assert_eq!(marker.to_string(), V0_1_0);
-    assert_eq!((marker.longest(), marker.lineage()), (60_000, Some(0x38f5_1182_8ec1_9487)));
-    assert_eq!((marker.mirror_id(), marker.cause(), marker.is_initial()), (None, None, false));
+    assert_eq!(marker.lineage(), Some(0x38f5_1182_8ec1_9487));
 }
 
 #[test]
-fn markers_of_0_1_1_and_0_1_2_have_a_field_for_every_line() {
-    for text in [V0_1_1_SENTINEL, V0_1_1_WAITING, V0_1_2_ADMITTED, V0_1_2_RETIRED] {
-        assert_eq!(fields(text).to_string(), text);
-    }
+fn quarantine_and_failover_lines_match_those_of_0_1_1() {
     let failover = FailoverEpoch { failover: 0, replid2: "0".repeat(40) };
-    assert_eq!(parse(V0_1_1_SENTINEL).reign, Some(failover));
+    assert_eq!(parse(V0_1_1_SENTINEL).failover_epoch, Some(failover));
 
     let waiting = parse(V0_1_1_WAITING);
-    assert_eq!((waiting.state, waiting.max_ttl_ms), (MarkState::Waiting, 60_000));
-    assert_eq!((waiting.longest_ttl_ms, waiting.released_max_ttl_ms), (Some(10_000), Some(60_000)));
-
-    let retired = parse(V0_1_2_RETIRED);
-    assert_eq!((retired.floor, retired.recorded_resets().count()), (5_000_000_000_000_065, 0));
-    assert_eq!(retired.members, "none, retired by a fleet reset");
+    assert_eq!(waiting.state, MarkState::Waiting);
+    assert_eq!((waiting.max_ttl_ms, waiting.longest_ttl_ms), (60_000, 10_000));
 }
 
 #[test]
 fn eviction_lines_match_those_of_0_1_3() {
-    let (mirrored, id) = (parse(V0_1_3_MIRRORED), Some("ee235eed67134a159231ef8338fa5954"));
-    assert_eq!((mirrored.evicted, mirrored.mirror_id()), (Some(u64::MAX), id));
-    assert!(mirrored.is_initial());
-    let written = fields(V0_1_3_MIRRORED).with_mirror_id(id).into_initial();
-    assert_eq!(written.to_string(), V0_1_3_MIRRORED);
+    let mirrored = parse(V0_1_3_MIRRORED);
+    assert_eq!(mirrored.evicted, Some(u64::MAX));
+    assert_eq!(mirrored.mirror_id.as_deref(), Some("ee235eed67134a159231ef8338fa5954"));
 
-    let (flushed, id) = (parse(V0_1_3_FLUSHED), Some("21d5f74fecc04c509a0bb02c00524edd"));
-    assert_eq!((flushed.mirror_id(), flushed.cause()), (id, Some(Cause::DataLoss)));
-    let written = fields(V0_1_3_FLUSHED).with_mirror_id(id).with_cause(Cause::DataLoss);
-    assert_eq!(written.to_string(), V0_1_3_FLUSHED);
-
-    for (cause, words) in
-        [(Cause::StateEvicted, "evicted state"), (Cause::KeysEvicted, "evicted keys")]
-    {
-        let text = V0_1_3_FLUSHED.replace("data loss", words) + "\nunmirrored_for_ms: 5000";
-        let written = flushed.clone().with_cause(cause).with_unmirrored_for_ms(Some(5_000));
-        assert_eq!(written.to_string(), text);
-        let read = parse(&text);
-        assert_eq!((read.cause(), read.unmirrored_for_ms()), (Some(cause), Some(5_000)));
-        assert_eq!(read.without_quarantine_lines(), fields(&text).with_mirror_id(id));
+    for (cause, words) in [
+        (Cause::DataLoss, "data loss"),
+        (Cause::StateEvicted, "evicted state"),
+        (Cause::KeysEvicted, "evicted keys"),
+    ] {
+        let read = parse(&V0_1_3_FLUSHED.replace("data loss", words));
+        assert_eq!(read.cause(), Some(cause));
+        assert_eq!(parse(V0_1_3_FLUSHED).with_cause(cause), read);
     }
 }
 
 #[test]
-fn lineage_line_matches_that_of_0_1_3() {
+fn lineage_and_initial_lines_match_those_of_0_1_3() {
+    assert!(parse(V0_1_3_MIRRORED).is_initial());
     let restarted = parse(V0_1_3_RESTARTED);
     assert_eq!((restarted.lineage(), restarted.is_initial()), (Some(0xf00c_4e1d_c70d_4f36), false));
+
     let id = "f00c4e1dc70d4f36a754afc712442bda".to_owned();
-    let first = Marker { id, ..fields(V0_1_3_RESTARTED) }.into_initial();
+    let first =
+        Marker { id, initial_id: None, continues: None, ..restarted.clone() }.into_initial();
     let written = Marker { id: restarted.id, ..first.clone() }.continuing(&first);
     assert_eq!(written.to_string(), V0_1_3_RESTARTED);
 }
@@ -226,50 +236,4 @@ fn bound_lines_do_not_apply_under_another_marker_id() {
     assert!(!copied(V0_1_3_MIRRORED).is_initial());
     assert_eq!(copied(V0_1_3_FLUSHED).cause(), None);
     assert_eq!(copied(V0_1_3_RESTARTED).lineage(), Some(0x0123_4567_89ab_cdef));
-}
-
-#[test]
-fn setting_a_line_moves_it_behind_unknown_lines() {
-    let marker = parse(&format!("{V0_1_0}\nmirror: 0a\nof a later version: x"));
-    let expected = format!("{V0_1_0}\nof a later version: x\nmirror: 0b");
-    assert_eq!(marker.with_mirror_id(Some("0b")).to_string(), expected);
-}
-
-#[cfg(feature = "cli")]
-#[test]
-fn reset_lines_match_those_of_0_1_3() {
-    let resets = [5_000_000_000_000_065];
-    assert!(parse(V0_1_3_RETIRED).recorded_resets().eq(resets));
-    assert_eq!(fields(V0_1_3_RETIRED).with_resets(&resets).to_string(), V0_1_3_RETIRED);
-
-    let marker = parse(V0_1_2_ADMITTED).with_resets(&[9, 8]);
-    let text = format!("{V0_1_2_ADMITTED}\nresets: 9 8\nwatched: by a fleet reset");
-    assert_eq!(marker.clone().watched().to_string(), text);
-    assert!(parse(&text).recorded_resets().eq([9, 8]));
-    assert_eq!(parse(&text).unwatched(), Some(marker.clone()));
-    assert_eq!(marker.unwatched(), None);
-}
-
-#[cfg(feature = "cli")]
-#[test]
-fn admit_lines_extend_those_of_0_1_3() {
-    use crate::types::OwnerId;
-
-    let cleared = parse(V0_1_3_CLEARED);
-    assert_eq!((cleared.ttls_cleared(), cleared.is_initial()), (Some(406_147_281_586_176), false));
-    let id = "aff361aebcee499796bb532cb95dea14".to_owned();
-    let reset = Marker { id, ..fields(V0_1_3_CLEARED) };
-    let reset = reset.with_resets(&[5_000_000_000_000_065]).into_initial();
-
-    let command = OwnerId::parse(ID).unwrap();
-    let text = format!("{reset}\nheld_ttl_ms: 9000\nheld_ttl_ms: announced by {ID}");
-    assert_eq!(reset.clone().with_announcement(9_000, command).to_string(), text);
-    let announced = parse(&text);
-    assert_eq!(announced.held_ttl_ms(), Some(9_000));
-    assert!(announced.is_announced_by(command) && !announced.is_announced_by(OwnerId::random()));
-    let objection = announced.clone().with_held_ttl_ms(Some(70_000));
-    assert_eq!(objection.to_string(), format!("{reset}\nheld_ttl_ms: 70000"));
-
-    let admitted = Marker { id: cleared.id, ..announced }.with_held_ttl_ms(None);
-    assert_eq!(admitted.with_admit_number(406_147_281_586_176).to_string(), V0_1_3_CLEARED);
 }

@@ -49,7 +49,7 @@ fn scripts_search_for_the_prefixes_of_the_table() {
 fn scripts_find_the_id_and_state_at_their_offsets() {
     let marker = Marker { id: ID.to_owned(), state: MarkState::Waiting, ..Marker::blank() };
     let keys = FleetKeys::with_prefix("q:");
-    let length = marker.ballot(&keys).mark.len();
+    let length = marker.to_expected(&keys).mark.len();
     assert_eq!(marker.waiting_mark().len(), length);
 
     // `lua_constants` checks the values of these offsets.

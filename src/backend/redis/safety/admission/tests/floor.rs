@@ -59,7 +59,7 @@ fn floor_of_a_node_that_was_admitted_during_its_inspection_counts() {
 #[test]
 fn v1_floor_is_upgraded_in_place() {
     let mut case = Case::voting(3);
-    let released = Marker { floor: 7, longest_ttl_ms: None, ..case.marker(0) };
+    let released = Marker { floor: 7, ..case.marker(0) };
     case.mark(0, MS(0), &released);
     let written = case.written(0, MS(0));
     assert!(written.floor >= TODAYS_FLOOR && written.id != released.id);

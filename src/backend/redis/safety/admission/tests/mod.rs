@@ -51,7 +51,7 @@ fn info(index: usize) -> Inspection {
         marker: None,
         max: Some(0),
         waited: Duration::ZERO,
-        reign: None,
+        failover_epoch: None,
         unix_ms: Some(TODAY_MS),
         may_evict: false,
         mirror: None,
@@ -116,9 +116,9 @@ impl Case {
             run_id: info(index).run_id,
             node: self.fleet.names[index].clone(),
             members: self.fleet.members.clone(),
-            max_ttl_ms: V1_MAX_TTL_MS,
+            max_ttl_ms: 0,
             floor: TODAYS_FLOOR,
-            longest_ttl_ms: Some(TTL_MS),
+            longest_ttl_ms: TTL_MS,
             evicted: Some(0),
             ..Marker::blank()
         }
@@ -223,7 +223,6 @@ fn possible_data_loss_quarantines_for_the_longest_ttl() {
         assert_eq!(case.written(0, MS(0)).id, "f".repeat(32), "{what}: new marker ID");
         let waiting = case.write(0, MS(0));
         assert_eq!((waiting.state, waiting.max_ttl_ms), (MarkState::Waiting, TTL_MS), "{what}");
-        assert_eq!(waiting.released_max_ttl_ms, Some(V1_MAX_TTL_MS));
         assert_eq!(case.longest_ms(), Some(TTL_MS), "{what}: held locks can be extended");
         case.waits(0, WAIT);
         let inspect = Verdict::InspectOthers { after: case.start.plus(WAIT) };
@@ -233,8 +232,7 @@ fn possible_data_loss_quarantines_for_the_longest_ttl() {
         }
         let admitted = case.written(0, WAIT);
         assert_eq!((admitted.state, &admitted.id), (MarkState::Admitted, &waiting.id), "{what}");
-        let ttls = (admitted.max_ttl_ms, admitted.longest_ttl_ms, admitted.released_max_ttl_ms);
-        assert_eq!(ttls, (V1_MAX_TTL_MS, Some(TTL_MS), None), "{what}");
+        assert_eq!((admitted.max_ttl_ms, admitted.longest_ttl_ms), (0, TTL_MS), "{what}");
     }
 }
 
@@ -255,11 +253,9 @@ fn quarantine_covers_every_known_ttl() {
                 case.mark(index, MS(0), &marker);
             }
         };
-        assert_eq!(wait(&of_node(Some(14_000), MarkState::Admitted, 60_000)), 14_000);
-        assert_eq!(wait(&of_node(Some(14_000), MarkState::Waiting, 15_000)), 15_000);
-        assert_eq!(wait(&of_node(Some(16_000), MarkState::Waiting, 15_000)), 16_000);
-        // A protocol v1 marker.
-        assert_eq!(wait(&of_node(None, MarkState::Admitted, 60_000)), 60_000);
+        assert_eq!(wait(&of_node(14_000, MarkState::Admitted, 60_000)), 14_000);
+        assert_eq!(wait(&of_node(14_000, MarkState::Waiting, 15_000)), 15_000);
+        assert_eq!(wait(&of_node(16_000, MarkState::Waiting, 15_000)), 16_000);
     }
 }
 
@@ -271,12 +267,7 @@ fn client_records_its_max_ttl_before_it_votes() {
         case.mark(0, MS(0), &marker);
         case.view.requested_ms = 80_000;
         let raised = case.written(0, MS(0));
-        let max_ttl_ms = if state == MarkState::Admitted { 80_000 } else { 70_000 };
-        assert_eq!(raised, Marker { longest_ttl_ms: Some(80_000), max_ttl_ms, ..marker.clone() });
-        // Protocol v1 markers have no `longest_ttl_ms`.
-        case.mark(0, MS(0), &Marker { longest_ttl_ms: None, ..marker.clone() });
-        let raised = case.written(0, MS(0));
-        assert_eq!(raised, Marker { longest_ttl_ms: None, max_ttl_ms: 80_000, ..marker });
+        assert_eq!(raised, Marker { longest_ttl_ms: 80_000, ..marker });
     }
 }
 
@@ -291,7 +282,7 @@ fn stored_quarantine_time_counts_for_the_same_marker() {
     case.change(0, MS(2_000), |info| info.waited = MS(1_000));
     case.waits(0, WAIT.saturating_sub(MS(3_000)));
     // Changing a field other than the ID does not restart the quarantine.
-    case.mark(0, MS(2_000), &Marker { longest_ttl_ms: Some(11_000), ..marker.clone() });
+    case.mark(0, MS(2_000), &Marker { longest_ttl_ms: 11_000, ..marker.clone() });
     case.waits(0, WAIT.saturating_sub(MS(3_000)));
     let other = Marker { id: "e".repeat(32), ..marker };
     case.change(0, MS(2_000), |info| {
@@ -346,10 +337,6 @@ fn single_node_matches_under_any_name() {
     let other = Marker { node: name(), members: name().to_string(), ..case.marker(0) };
     case.mark(0, MS(0), &other);
     assert_eq!(case.verdict(0, MS(0)), Verdict::Vote);
-    // Protocol v1 clients compare the names.
-    case.change(0, MS(0), |info| info.run_id = "another".to_owned());
-    let waiting = case.written(0, MS(0));
-    assert_eq!((&waiting.node, &waiting.members), (&other.node, &other.members));
     case.mark(0, MS(0), &Marker { members: "a,b,c".to_owned(), ..other });
     case.is_refused(Refusal::OtherMembers("a,b,c".to_owned()));
 }

@@ -100,9 +100,6 @@ struct Rules {
     admission_keeps_the_line: bool,
     only_a_vote_that_counts_is_extended: bool,
     keys_are_put_back_only_where_admitted: bool,
-    /// If set, a protocol v1 client may readmit the node without `longest_ttl_ms`. The value is
-    /// whether other clients then fall back to `max_ttl_ms`.
-    released: Option<bool>,
 }
 
 const PROTOCOL: Rules = Rules {
@@ -124,7 +121,6 @@ const PROTOCOL: Rules = Rules {
     admission_keeps_the_line: true,
     only_a_vote_that_counts_is_extended: true,
     keys_are_put_back_only_where_admitted: true,
-    released: None,
 };
 const TWO_TTLS: Rules = Rules { ttls: [1, 2], faults: &[Fault::All, Fault::LockLost], ..PROTOCOL };
 
@@ -214,13 +210,6 @@ impl Rules {
         if self.faults.iter().any(|fault| matches!(fault, Fault::Old | Fault::FailoverAndBack)) {
             let disk = Some((server.text, server.lock));
             all.push((Server { disk, ..server }, world.1));
-        }
-        if let (Some(keeps), Some(text)) =
-            (self.released, server.text.filter(|t| t.is_admitted && server.is_own))
-        {
-            let line = if keeps { text.line } else { *self.ttls.iter().min().unwrap() };
-            let text = Text::admitted(NEW, line);
-            all.push((Server { text: Some(text), ..server }, world.1));
         }
         for number in 0..2 {
             all.extend(self.steps(number, server, world.1[number]).into_iter().map(
@@ -348,7 +337,6 @@ fn vote_is_exclusive_despite_data_loss() {
     assert!(PROTOCOL.is_safe());
     assert!(Rules { has_dates: false, ..PROTOCOL }.is_safe());
     assert!(TWO_TTLS.is_safe());
-    assert!(Rules { released: Some(true), ..TWO_TTLS }.is_safe());
     assert!(Rules { ttls: [1, 2], max_ttl: 2, ..PROTOCOL }.is_safe());
     assert!(Rules { faults: &[Fault::Flush, Fault::Empty], ..PROTOCOL }.is_safe());
 }
@@ -370,7 +358,6 @@ fn every_admission_rule_is_necessary() {
         Rules { writer_compares_the_whole_text: false, ..TWO_TTLS },
         Rules { line_counts_for_its_process: false, ..TWO_TTLS },
         Rules { admission_keeps_the_line: false, ..TWO_TTLS },
-        Rules { released: Some(false), ..TWO_TTLS },
     ];
     for rules in without {
         assert!(!rules.is_safe(), "{rules:?}");

@@ -33,7 +33,7 @@ fn marker_of_another_list_refuses_all_nodes_even_while_its_server_is_down() {
 #[test]
 fn refusal_outlasts_the_marker_by_its_ttl() {
     for (ttl_ms, wait) in [(1_000, WAIT), (60_000, MS(60_602))] {
-        let mut case = beside("n0", |marker| marker.longest_ttl_ms = Some(ttl_ms));
+        let mut case = beside("n0", |marker| marker.longest_ttl_ms = ttl_ms);
         assert!(is_refused_after(&mut case, wait.saturating_sub(MS(1))));
         assert!(!is_refused_after(&mut case, wait));
     }

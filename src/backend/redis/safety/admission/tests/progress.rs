@@ -67,7 +67,7 @@ fn elapsed_quarantine_watches_the_other_nodes_for_a_longer_ttl() {
     case.view.nodes[2] = None;
     case.waits(0, WATCHES_OTHERS_FOR);
 
-    let longer = Marker { longest_ttl_ms: Some(30_000), ..case.marker(2) };
+    let longer = Marker { longest_ttl_ms: 30_000, ..case.marker(2) };
     case.see(2, Inspection { marker: Some(longer.to_string()), ..info(2) }, MS(10));
     let raised = case.written(0, MS(10));
     assert_eq!((raised.state, raised.max_ttl_ms), (MarkState::Waiting, 30_000));

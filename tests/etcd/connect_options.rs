@@ -1,6 +1,4 @@
-//! The `Etcd` client of earlier releases, with its `http://` URLs and `ConnectOptions`.
-
-use std::ops::ControlFlow;
+//! `Etcd::connect_with`, with its `http://` URLs and `ConnectOptions`.
 
 use quorumlock::etcd::{
     Etcd,
@@ -10,9 +8,16 @@ use quorumlock::etcd::{
 use super::*;
 use crate::support::Server;
 
+async fn connect_with<U: AsRef<str>>(
+    urls: impl IntoIterator<Item = U>,
+    options: ConnectOptions,
+) -> Result<Locker, ConnectError> {
+    Etcd::connect_with(urls, options).await.map(Locker::from)
+}
+
 async fn refused(urls: &[&str]) -> ConnectError {
     let began = Instant::now();
-    let error = Etcd::connect(urls).await.unwrap_err();
+    let error = connect_with(urls, ConnectOptions::new()).await.unwrap_err();
     assert!(began.elapsed() < LIMIT, "{error}");
     error
 }
@@ -63,10 +68,10 @@ async fn valid_credentials_work_and_invalid_ones_fail_fast() {
 
     let address = etcds.urls()[0].replace("http://", "");
     let url = |login: &str| format!("http://{login}@{address}");
-    let etcd = Etcd::connect([url("app:p%40ss:w%2Frd")]).await.unwrap();
+    let etcd = connect_with([url("app:p%40ss:w%2Frd")], ConnectOptions::new()).await.unwrap();
     etcd.acquire("r").await.unwrap().release().await.unwrap();
     let options = ConnectOptions::new().with_user("app", "p@ss:w/rd");
-    let own = Etcd::connect_with(etcds.urls(), options).await.unwrap();
+    let own = connect_with(etcds.urls(), options).await.unwrap();
     own.acquire("r").await.unwrap().release().await.unwrap();
     for (url, cause) in [
         (url("app:wrong"), "authentication failed"),
@@ -105,7 +110,7 @@ async fn a_member_with_tls_is_trusted_by_its_certificate() {
     // The member may still be starting.
     let started = Instant::now();
     let etcd = loop {
-        match Etcd::connect_with(etcds.urls(), options.clone()).await {
+        match connect_with(etcds.urls(), options.clone()).await {
             Ok(etcd) => break etcd,
             Err(error) => assert!(started.elapsed() < LIMIT, "{error}"),
         }
@@ -120,8 +125,7 @@ async fn a_member_with_tls_is_trusted_by_its_certificate() {
 async fn connect_with_refreshes_an_expired_token_once() {
     let args = ["--unsafe-no-fsync", "--bcrypt-cost", "4", "--auth-token-ttl", "2"];
     let etcds = Etcds::with_args(1, &args);
-    let etcd =
-        Etcd::connect_with(etcds.urls(), availability::enable_auth(&etcds).await).await.unwrap();
+    let etcd = connect_with(etcds.urls(), availability::enable_auth(&etcds).await).await.unwrap();
     // Expiry cannot be polled more often, because every use extends the token.
     while etcds.calls(0, "Authenticate") == 1 {
         sleep(MS(4_000)).await;
@@ -131,17 +135,4 @@ async fn connect_with_refreshes_an_expired_token_once() {
         futures::future::join_all((0..10).map(acquire)).await;
     }
     assert_eq!(etcds.calls(0, "Authenticate"), 2);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn every_guard_has_a_token() {
-    let etcds = Etcds::start(1);
-    let etcd = Etcd::connect([etcds.urls()[0].replace("http://", "")]).await.unwrap();
-    let tokens = [
-        etcd.try_acquire("r").await.map(|guard| guard.token()).unwrap(),
-        etcd.acquire_with("s", ttl(20_000)).await.map(|guard| guard.token()).unwrap(),
-        etcd.with_lock("r", LockOptions::new(), async |guard| guard.token()).await.unwrap(),
-        etcd.lead("r", async |term| ControlFlow::Break(term.token())).await.unwrap(),
-    ];
-    assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
 }

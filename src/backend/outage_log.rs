@@ -12,10 +12,7 @@ use super::{
 };
 use crate::{
     runtime::Mutex,
-    types::{
-        AcquireError, ErrorCode, NodeFailure, NodeOutcome, NodeReport, blocking, node::Obstacle,
-        quorum,
-    },
+    types::{AcquireError, ErrorCode, NodeFailure, NodeOutcome, NodeReport, blocking, quorum},
 };
 
 /// How long a fault must last to be worth a warning.
@@ -190,7 +187,7 @@ fn has_rejected(node: &NodeReport) -> bool {
 
 fn is_slow(node: &NodeReport) -> bool {
     let NodeOutcome::Failed(failure) = &node.outcome else { return false };
-    failure.is_overload() || failure.obstacle() == Some(Obstacle::Slowness)
+    failure.is_overload() || failure.is_slow()
 }
 
 fn has_replied(node: &NodeReport) -> bool {

@@ -14,6 +14,8 @@ pub(crate) mod identity;
 pub(crate) mod owner_id;
 pub(crate) mod fencing_token;
 pub(crate) mod redis_error;
+pub(crate) mod remedy;
+pub(crate) mod explanation;
 pub(crate) mod node;
 pub(crate) mod report;
 pub(crate) mod config_error;
@@ -42,6 +44,7 @@ pub(crate) use self::{
     raw_key_error::RawKeyError,
     record::Record,
     redis_error::{ErrorCode, GenericError},
+    remedy::Remedy,
     report::{Drained, NodeOutcome, NodeReport, NodeReports, RecordCopying},
     resource::{Key, Resource, check_name},
     retention::Retention,

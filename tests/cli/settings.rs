@@ -178,3 +178,25 @@ fn max_ttl_caps_the_default_ttl_but_not_an_explicit_one() {
         configured("max_ttl = '9s'", &server.url(), &[command, "--ttl", "10s", "job", "true"], 64);
     }
 }
+
+#[test]
+fn advice_names_the_settings_of_the_config_file() {
+    let server = Server::with_args(&["--requirepass", "hunter2"]);
+    let address = server.addr();
+    for (config, url, status, advice) in [
+        ("", format!("redis://{address}"), 69, "or set password_file in the config file"),
+        ("", format!("redis://hunter2@{address}"), 69, "or set password_file in the config file"),
+        ("", format!("redis://:wrong@{address}"), 69, "set username in the config file or the URL"),
+        ("", format!("rediss://{address}#insecure"), 64, "danger_skip_verification = true in"),
+        (
+            "[tls]\ndanger_skip_verification = true",
+            format!("redis://{address}"),
+            64,
+            "[tls] requires",
+        ),
+        ("connect_timeout = '100ms'", "redis://127.0.0.1:1".to_owned(), 69, "or -w for `run`"),
+    ] {
+        let output = configured(config, &url, &["run", "job", "true"], status);
+        assert!(output.contains(advice) && !output.contains("()"), "{url}: {output}");
+    }
+}

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     backend::{capacity::InFlight, certificate_advice::advise_ca},
     runtime::{Mutex, MutexGuard, Spawner, lookup_timer::LookupTimer, watch},
-    types::{NodeFailure, NodeName, NodeOutcome, NodeReport},
+    types::{NodeFailure, NodeName, NodeOutcome, NodeReport, Remedy},
 };
 
 /// The time a new connection gets to complete its handshake before it can be replaced.
@@ -123,7 +123,7 @@ impl Member {
     fn with_advice(&self, mut failure: NodeFailure) -> NodeFailure {
         if let NodeFailure::Disconnected { cause } = &mut failure {
             if self.state().last_reply.is_none() {
-                cause.push_str(tls_advice(cause, self.url.starts_with("https:")));
+                cause.push_str(&tls_advice(cause, self.url.starts_with("https:")));
             }
         }
         failure
@@ -230,7 +230,7 @@ fn failure(error: &Error) -> NodeFailure {
         while let Some(deeper) = cause.source() {
             cause = deeper;
         }
-        let cause = advise_ca(cause.to_string(), "the TLS option ca_file");
+        let cause = advise_ca(cause.to_string(), Remedy::CaOption.text());
         return NodeFailure::Disconnected { cause };
     }
 
@@ -245,7 +245,7 @@ fn failure(error: &Error) -> NodeFailure {
 }
 
 /// Returns the likely remedy for a member that closes its first connection with this `cause`.
-fn tls_advice(cause: &str, uses_tls: bool) -> &'static str {
+fn tls_advice(cause: &str, uses_tls: bool) -> String {
     // The member's alert races with the end of the connection.
     const REJECTIONS: [&str; 7] = [
         "BadCertificate",
@@ -258,13 +258,16 @@ fn tls_advice(cause: &str, uses_tls: bool) -> &'static str {
     ];
 
     if !uses_tls && cause.contains("broken pipe") {
-        "; if the member expects TLS, use etcds://"
+        "; if the member expects TLS, use etcds://".to_owned()
     } else if uses_tls && cause.contains("handshake eof") {
-        "; perhaps the member does not speak TLS on this port"
+        "; perhaps the member does not speak TLS on this port".to_owned()
     } else if uses_tls && REJECTIONS.iter().any(|text| cause.contains(text)) {
-        "; if the member requires a client certificate, set the TLS option client_certificate_files to one that it trusts"
+        format!(
+            "; if the member requires a client certificate, set {} to one that it trusts",
+            Remedy::ClientCertificateOption
+        )
     } else {
-        ""
+        String::new()
     }
 }
 

@@ -27,7 +27,9 @@ use super::{
 use crate::{
     backend::{capacity, outage_log::OutageLog, throttle::Share},
     runtime::{Spawner, due_after, watch},
-    types::{Answer, NodeFailure, NodeName, NodeOutcome, NodeReport, NodeReports},
+    types::{
+        Answer, NodeFailure, NodeName, NodeOutcome, NodeReport, NodeReports, explanation::Cause,
+    },
 };
 
 /// The purpose of a request. Each class has its own capacity, so a burst in one cannot starve another.
@@ -335,7 +337,7 @@ fn is_denial(report: &NodeReport) -> bool {
 /// Collects failures for an error that does not recommend the node timeout, which has no effect on etcd.
 pub(super) fn failures(reports: Vec<NodeReport>) -> NodeReports {
     let mut nodes = NodeReports::new(reports);
-    nodes.context.ignores_node_timeout = true;
+    nodes.explanation.cause = Cause::Outage;
     nodes
 }
 

@@ -24,7 +24,7 @@ use super::{
     backoff::{GROWTH, pause},
     cluster::{Conflict, Reply},
     comparison::compare_twins,
-    member::Member,
+    member::{DENIED, Member},
     members::{Class, Members},
     quota,
     timing::RETRY_TIMEOUT,
@@ -32,7 +32,7 @@ use super::{
 use crate::{
     backend::{
         leased::health::state_without_reply,
-        status::{NodeState, StatusReceiver},
+        status::{Cause, NodeState, StatusReceiver},
         status_sender::StatusSender,
     },
     runtime::RandomSource,
@@ -144,7 +144,8 @@ impl Monitor {
             }
             (state, _) => state,
         };
-        self.status.publish(&state);
+        let is_denied = matches!(&state, NodeState::Refused { why } if why.contains(DENIED));
+        self.status.publish_with(&state, is_denied.then_some(Cause::Denied), 0, false);
 
         // Failing calls may succeed in the new state, so they can stop backing off.
         if is_serving && state != self.published {

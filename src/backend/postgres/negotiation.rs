@@ -20,7 +20,7 @@ use super::{
     connection::{Connection, describe, text},
     libpq::tls::Tls,
 };
-use crate::{backend::certificate_advice::advise_ca, runtime::race::Progress};
+use crate::{backend::certificate_advice::advise_ca, runtime::race::Progress, types::Remedy};
 
 pub(super) const READ_ONLY: &str = "database does not allow writes; use the primary's address, or turn off \
     default_transaction_read_only";
@@ -126,7 +126,10 @@ pub(super) fn hide_password(cause: String, config: &Config) -> String {
 }
 
 fn refusal(error: &Error) -> Refusal {
-    let cause = advise_ca(describe(error), "sslrootcert or the TLS option ca_file");
+    let cause = advise_ca(
+        describe(error),
+        &format!("sslrootcert, ~/.postgresql/root.crt or {}", Remedy::CaOption),
+    );
     Refusal { cause, progress: progress(error) }
 }
 

@@ -34,6 +34,7 @@ use crate::{
 };
 
 fn main() -> ExitCode {
+    quorumlock::internal::Remedy::set_wording(settings::config::remedy_text);
     let mut end = match Arguments::try_parse() {
         Ok(arguments) => act(arguments).unwrap_or_else(|failure| print_failure(&failure)),
         Err(error) => print_usage(error),

@@ -48,7 +48,10 @@ impl Locker {
     pub async fn holder(&self, name: &str) -> Result<Option<Holder>, AcquireError> {
         check_name(name)?;
         self.wait_for_startup().await?;
-        self.backend.holder(name).await.map_err(|error| error.context("read the holder of", name))
+        self.backend
+            .holder(name)
+            .await
+            .map_err(|error| self.failed_to("read the holder of", name, error))
     }
 
     /// Returns the name and holder of every held lock, sorted by name.
@@ -211,7 +214,7 @@ impl Locker {
         self.check_open()?;
         let waited = self.clock.now().since(started);
         let attempt = FailedAttempt { quorum, nodes, attempts: 1, waited };
-        Err(AcquireError::NoQuorum(attempt).context("force the release of", name))
+        Err(self.failed_to("force the release of", name, AcquireError::NoQuorum(attempt)))
     }
 
     /// Returns the sorted keys of all completion records. For [`once`](Self::once) and [`once_per`](Self::once_per), the
@@ -311,7 +314,7 @@ impl Locker {
         check_name(key)?;
         self.wait_for_startup().await?;
         let deleted = self.backend.delete_completion(key).await;
-        deleted.map_err(|error| error.context("delete the completion record", key))
+        deleted.map_err(|error| self.failed_to("delete the completion record", key, error))
     }
 
     /// Reports whether job records have been copied to every restarted node.

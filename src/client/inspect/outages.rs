@@ -29,8 +29,8 @@ impl Locker {
     pub fn has_ending_quarantine(&self) -> bool {
         let mut is_quarantined = false;
         for node in self.backend.nodes() {
-            let (status, cause) = node.status_and_cause();
-            if cause == Some(Cause::OtherName) {
+            let status = node.status();
+            if status.cause == Some(Cause::OtherName) {
                 return false;
             }
             is_quarantined |= matches!(status.state, NodeState::Quarantined { until: Some(_), .. });

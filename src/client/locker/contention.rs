@@ -12,7 +12,10 @@ use super::Locker;
 use crate::{
     client::guard::Guard,
     runtime::{Backoff, Moment},
-    types::{AcquireError, Answer, Holder, LockParams, NodeFailure, NodeOutcome, OwnerId},
+    types::{
+        AcquireError, Answer, Holder, LockParams, NodeFailure, NodeOutcome, OwnerId,
+        explanation::Cause,
+    },
 };
 
 /// The number of retries for a lock that is contended but has no visible holder.
@@ -57,7 +60,9 @@ fn is_own(stored: &str, own: &[OwnerId]) -> bool {
 /// Otherwise, some node had another owner's key. That counts even if the read fails, as it does
 /// beside a holder whose majority includes a failed node.
 fn may_be_own_load(refusal: &AcquireError, read_error: Option<&AcquireError>) -> bool {
-    refusal.is_overload() || !was_sent(refusal) || read_error.is_some_and(AcquireError::is_overload)
+    refusal.is_overloaded()
+        || !was_sent(refusal)
+        || read_error.is_some_and(AcquireError::is_overloaded)
 }
 
 /// Whether a refusal came from the servers, and not from the client's queue.
@@ -95,9 +100,9 @@ fn rounded(age: Duration) -> String {
 
 /// Replaces the advice to wait longer if the holder's `age` far exceeds the caller's `wait`.
 fn advise_by_age(mut refusal: AcquireError, age: Duration, wait: Duration) -> AcquireError {
-    if let Some(attempt) = refusal.attempt_mut() {
-        attempt.nodes.context.may_be_stuck =
-            age >= wait.saturating_mul(STUCK_WAITS).max(MIN_STUCK_AGE);
+    let may_be_stuck = age >= wait.saturating_mul(STUCK_WAITS).max(MIN_STUCK_AGE);
+    if let Some(attempt) = refusal.attempt_mut().filter(|_| may_be_stuck) {
+        attempt.nodes.explanation.cause = Cause::StuckHolder;
     }
     refusal
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::task::yield_now;
 
 use super::Locker;
-use crate::types::{AcquireError, FailedAttempt, LockParams};
+use crate::types::{AcquireError, FailedAttempt, LockParams, explanation::Cause};
 
 const NESTED: &str = "the calling code already runs under this lock, which is not reentrant; pass \
                       its guard down, or release it first";
@@ -25,7 +25,7 @@ impl Locker {
         yield_now().await;
 
         let mut nodes = lease.reports();
-        nodes.context.is_nested = true;
+        nodes.explanation.cause = Cause::Nesting;
         let quorum = self.backend.quorum_size();
         let attempt = FailedAttempt { quorum, nodes, attempts: 0, waited: Duration::ZERO };
         let error = AcquireError::Contended(attempt).held_because(|| NESTED.to_owned());

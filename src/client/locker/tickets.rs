@@ -146,9 +146,8 @@ impl Locker {
             if waited >= params.wait || !error.is_retryable() {
                 let error = error
                     .waited(waited)
-                    .held_because(|| "another client has presented the same ticket".to_owned())
-                    .context("resume", &ticket.name);
-                return Err(error.into());
+                    .held_because(|| "another client has presented the same ticket".to_owned());
+                return Err(self.failed_to("resume", &ticket.name, error).into());
             }
 
             let delay = RETRY.random_delay(attempts, &self.random);

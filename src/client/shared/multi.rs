@@ -22,6 +22,7 @@ use crate::{
     },
     types::{
         AcquireError, FailedAttempt, FencingToken, LockParams, ReleaseError, check_name,
+        explanation::Cause,
         options::{Precedence, check_count},
     },
 };
@@ -431,7 +432,8 @@ impl Locker {
         let quorum = self.backend.quorum_size();
         let held_for = self.clock.now().since(lost.loss().granted_at());
         let mut nodes = lost.nodes();
-        nodes.context.reached_max_hold = params.max_hold.filter(|max_hold| held_for >= *max_hold);
+        let reached = params.max_hold.filter(|max_hold| held_for >= *max_hold);
+        nodes.explanation.cause = reached.map_or(Cause::Unknown, Cause::MaxHold);
 
         let attempt = FailedAttempt { quorum, nodes, attempts: 1, waited: elapsed };
         let ttl = params.ttl;

@@ -11,7 +11,8 @@ use crate::{
     backend::redis::protocol::shard::MAX_SHARDS,
     runtime::resolver::Resolver,
     types::{
-        ConfigError, Credentials, CredentialsCallback, NodeName, redacted, urls::split_scheme,
+        ConfigError, Credentials, CredentialsCallback, NodeName, Remedy, redacted,
+        urls::split_scheme,
     },
 };
 
@@ -34,8 +35,6 @@ const IGNORED_PARAMETERS: [&str; 9] = [
     "retry_on_timeout",
     "socket_keepalive",
 ];
-const INSECURE: &str = "`#insecure` is not supported; to accept any certificate, remove it and use \
-    TlsOptions::danger_skip_verification()";
 
 /// The builder options that apply to every connection.
 #[derive(Clone, Default)]
@@ -232,7 +231,11 @@ fn parse_syntax(kind: Kind, rest: &str) -> Result<Url, String> {
     let is_socket = kind == Kind::Unix && ["", "localhost"].contains(&host);
 
     if tail.ends_with("#insecure") {
-        return Err(INSECURE.into());
+        return Err(format!(
+            "`#insecure` is not supported; to accept any certificate, remove it and use {}",
+            Remedy::SkipVerificationOption
+        )
+        .into());
     }
     // An unencoded `/`, `?` or `#` in a password ends the authority early, leaving `@` in the tail.
     let has_stray_at = tail.contains('@') && !is_socket;
@@ -307,22 +310,23 @@ fn contains_password(part: &str) -> bool {
     part.contains("password=") || part.contains("pass=")
 }
 
-fn check_tls_parameters(url: &Url, requires_tls: bool) -> Result<(), &'static str> {
+fn check_tls_parameters(url: &Url, requires_tls: bool) -> Result<(), String> {
     for (name, value) in url.query_pairs() {
         let wants_tls = match (&*name, &*value.to_ascii_lowercase()) {
             ("ssl" | "tls", "true" | "1") | ("ssl_cert_reqs", "required" | "cert_required") => true,
             ("ssl" | "tls", "false" | "0") => false,
-            ("ssl" | "tls", _) => return Err("`ssl` and `tls` must be true or false"),
+            ("ssl" | "tls", _) => return Err("`ssl` and `tls` must be true or false".to_owned()),
             ("ssl_cert_reqs", _) => {
-                return Err(
-                    "to accept any certificate, remove `ssl_cert_reqs` and use TlsOptions::danger_skip_verification()",
-                );
+                let option = Remedy::SkipVerificationOption;
+                return Err(format!(
+                    "to accept any certificate, remove `ssl_cert_reqs` and use {option}"
+                ));
             }
             _ => continue,
         };
         if wants_tls != requires_tls {
             return Err(
-                "a parameter contradicts the scheme; the scheme starts with rediss for TLS, and with redis otherwise",
+                "a parameter contradicts the scheme; the scheme starts with rediss for TLS, and with redis otherwise".to_owned(),
             );
         }
     }

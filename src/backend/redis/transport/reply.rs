@@ -12,7 +12,7 @@ use crate::{
         certificate_advice::{CA_AS_SERVER, OLD_VERSION},
         redis::{protocol::script::of_script, safety::admission::Refusal},
     },
-    types::{Credentials, ErrorCode, GenericError, NodeFailure, redis_error::is_migration},
+    types::{Credentials, ErrorCode, GenericError, NodeFailure, Remedy, redis_error::is_migration},
 };
 
 pub(super) const CLOSED: &str = "the connection was closed";
@@ -20,13 +20,10 @@ pub(super) const CLOSED: &str = "the connection was closed";
 pub(super) const CLOSED_IN_HANDSHAKE: &str = "the connection was closed during the handshake; the address may lead to \
     an unsupported proxy, such as twemproxy, or to a proxy whose server is down";
 pub(super) const ANNOUNCED_ADDRESS: &str = "the master's announced address";
-const MISSING_PASSWORD: &str =
-    "the server requires a password (NOAUTH); add it to the URL, as in SCHEME://:password@host";
 const PROTECTED_MODE: &str = "the server is in protected mode, and accepts only local clients; give its \
     default user a password with requirepass, and add credentials to the URL";
 const SOCKET_PERMISSION: &str = "for a Unix socket, give this user access to it and its directory, as with \
     the server's unixsocketperm and group";
-const MISSING_USER: &str = "unless you use the default user, give a user name with the password";
 const WHITESPACE: &str = "the password starts or ends with whitespace, which is not trimmed";
 
 /// Converts a key's value to text. Other lock libraries store random bytes, and escaping keeps their
@@ -75,6 +72,8 @@ pub(crate) fn is_transient(error: &str) -> bool {
 
 /// Appends the remedy to errors that are caused by the server's configuration.
 fn with_advice(error: &str) -> String {
+    let set_username =
+        format!("; if the server's default user is disabled, {}", Remedy::SetUsername);
     let advice = if ErrorCode::CrossSlot.appears_in(error) {
         r#"; this server requires all keys in one slot: stop all clients, and set key_prefix("{quorumlock}:") in each"#
     } else if error.contains("cluster support disabled") {
@@ -84,7 +83,7 @@ fn with_advice(error: &str) -> String {
     } else if error.starts_with("ERR unknown command") {
         "; the server or a proxy has disabled or renamed that command"
     } else if ErrorCode::of(error) == Some(ErrorCode::NoAuth) {
-        "; if the server's default user is disabled, give a user name with the password"
+        &set_username
     } else if is_migration(error) {
         "; locks cannot be acquired or released until the slot migration finishes"
     } else {
@@ -138,7 +137,7 @@ pub(super) fn not_connected(
             unfit("not a Redis or Valkey server: its reply is not valid RESP".to_owned())
         }
         _ if sent.is_none() && ErrorCode::of(details) == Some(ErrorCode::NoAuth) => {
-            unfit(MISSING_PASSWORD.to_owned())
+            unfit(format!("the server requires a password (NOAUTH); {}", Remedy::SetPassword))
         }
         ErrorKind::Auth | ErrorKind::Config | ErrorKind::Url => rejected_handshake(details, sent),
         _ if is_permanent => rejected_handshake(details, sent),
@@ -149,8 +148,10 @@ pub(super) fn not_connected(
 fn rejected_handshake(reply: &str, sent: Option<&Credentials>) -> NodeFailure {
     let reason = without_password(reply, sent);
     let advice = match sent.filter(|_| reply.contains("WRONGPASS")) {
-        Some(sent) if sent.password.trim() != sent.password => WHITESPACE,
-        Some(sent) if sent.username.is_none() => MISSING_USER,
+        Some(sent) if sent.password.trim() != sent.password => WHITESPACE.to_owned(),
+        Some(sent) if sent.username.is_none() => {
+            format!("unless you use the default user, {}", Remedy::SetUsername)
+        }
         Some(_) | None => return unfit(reason),
     };
     unfit(format!("{}; {advice}", reason.trim_end_matches('.')))
@@ -195,25 +196,29 @@ fn without_password(reply: &str, sent: Option<&Credentials>) -> String {
 
 /// Turns fred's `Debug` dump of an I/O error into a message.
 pub(super) fn io_message(details: &str) -> String {
-    const TLS_ERRORS: [(&str, &str); 9] = [
+    const TLS_ERRORS: [(&str, &str); 7] = [
         OLD_VERSION,
         CA_AS_SERVER,
-        (
-            "UnknownIssuer",
-            "the server's certificate has an unknown issuer; set its CA with the TLS option ca_file",
-        ),
         ("NotValidForName", "the server's certificate is not valid for this host name"),
         ("InvalidCertificate(Expired", "the server's certificate has expired"),
-        (
-            "CertificateRequired",
-            "the server requires a client certificate; set the TLS option client_certificate_files",
-        ),
         ("UnknownCA", "the server does not trust the client certificate"),
         ("InvalidContentType", "the server does not speak TLS on this port"),
         ("close_notify", CLOSED),
     ];
     if let Some((_, message)) = TLS_ERRORS.iter().find(|(name, _)| details.contains(name)) {
         return (*message).to_owned();
+    }
+    if details.contains("UnknownIssuer") {
+        return format!(
+            "the server's certificate has an unknown issuer; set its CA with {}",
+            Remedy::CaOption
+        );
+    }
+    if details.contains("CertificateRequired") {
+        return format!(
+            "the server requires a client certificate; set {}",
+            Remedy::ClientCertificateOption
+        );
     }
 
     // The message is the last field of the dump.
@@ -249,7 +254,7 @@ mod tests {
         let denied = std::io::Error::from_raw_os_error(13);
         let failure = not_connected(&denied.into(), false, None);
         assert!(failure.to_string().contains("unixsocketperm"), "{failure}");
-        assert_eq!(failure.obstacle(), Some(crate::types::node::Obstacle::Setup));
+        assert!(failure.needs_setting());
     }
 
     #[test]

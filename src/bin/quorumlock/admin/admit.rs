@@ -13,7 +13,7 @@ use crate::{
         failure::{Failure, note},
         show::write,
     },
-    settings::{config::explain, servers::Fleet},
+    settings::servers::Fleet,
 };
 
 /// The library never waits out a shorter TTL.
@@ -65,5 +65,5 @@ fn failure(error: &AdmitError) -> Failure {
             (End::NoQuorum, "")
         }
     };
-    Failure::new(end, &format!("cannot admit the nodes: {}{advice}", explain(error)))
+    Failure::new(end, &format!("cannot admit the nodes: {error}{advice}"))
 }

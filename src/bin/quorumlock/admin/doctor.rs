@@ -13,7 +13,7 @@ use crate::{
         failure::Failure,
         show::{printable, show, write},
     },
-    settings::{config::explain, servers::Fleet},
+    settings::servers::Fleet,
 };
 
 /// How long to wait for a node whose state is not known yet.
@@ -48,7 +48,7 @@ async fn print_status(survey: &Survey, observer: Option<&Locker>, format: Format
     let can_lock = matches!(survey.can_lock, Ok(true));
     let rows = survey.nodes.iter().map(|node| {
         let votes = node.state == NodeState::Voting;
-        json!({ "node": node.node.as_str(), "votes": votes, "state": explain(&node.state) })
+        json!({ "node": node.node.as_str(), "votes": votes, "state": node.state.to_string() })
     });
     let refusal = survey.can_lock.as_ref().err().map(|failure| &failure.why);
     // Whether the job records have been copied to all nodes, as a JSON keyword and as text.
@@ -164,8 +164,7 @@ pub(crate) async fn doctor(fleet: &Fleet, format: Format) -> Result<End, Failure
 /// Returns a line for each problem and each warning, prefixed with the server's address.
 fn problems_and_warnings(node: &Diagnosis) -> impl Iterator<Item = String> {
     let server = node.master.as_ref().unwrap_or(&node.address);
-    let problems =
-        node.problems.iter().map(move |problem| format!("{server}: {}", explain(problem)));
+    let problems = node.problems.iter().map(move |problem| format!("{server}: {problem}"));
     let warnings = node.warnings.iter().map(move |warning| format!("{server}: warning: {warning}"));
     problems.chain(warnings)
 }
@@ -202,9 +201,9 @@ fn row(node: &Diagnosis, state: &NodeState, as_json: bool) -> Value {
         "appendonly": append_only,
         "lacks_rights": node.missing_permissions.join(" "),
         "clock_off_ms": u64::try_from(offset_ms).unwrap_or(u64::MAX),
-        "to_do": node.problems.iter().map(explain).collect::<Vec<_>>(),
+        "to_do": node.problems.iter().map(ToString::to_string).collect::<Vec<_>>(),
         "warnings": node.warnings,
         "votes": *state == NodeState::Voting,
-        "state": explain(state),
+        "state": state.to_string(),
     })
 }

@@ -12,7 +12,7 @@ use crate::{
         failure::{Failure, note},
         show::write,
     },
-    settings::{config::explain, servers::Fleet},
+    settings::servers::Fleet,
 };
 
 /// Moves a deployment to the nodes of `new`, once the operator has confirmed that all clients are
@@ -66,5 +66,5 @@ fn failure(error: &ResetError) -> Failure {
         ResetError::Held { .. } | ResetError::Changed { .. } => (End::IN_USE, ""),
         ResetError::Node { .. } | _ => (End::NoQuorum, ""),
     };
-    Failure::new(end, &format!("cannot reset the fleet: {}{advice}", explain(error)))
+    Failure::new(end, &format!("cannot reset the fleet: {error}{advice}"))
 }

@@ -9,7 +9,6 @@ use super::wait::{is_busy_file, node_states};
 use crate::{
     clock,
     output::{failure::note, show::printable, verbose::prints_warnings},
-    settings::config::explain,
 };
 
 /// Shorter outages are routine, and any output makes cron send a mail.
@@ -23,7 +22,7 @@ pub(super) async fn report_nodes<T>(locker: &Locker) -> T {
         if change == OutageChange::Recovered {
             note(&format!("{} is available again", status.node));
         } else {
-            note(&format!("{} is unavailable: {}", status.node, explain(&status.state)));
+            note(&format!("{} is unavailable: {}", status.node, status.state));
         }
     }
     pending().await

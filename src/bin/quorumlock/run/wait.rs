@@ -13,14 +13,9 @@ use crate::{
         verbose::prints_warnings,
     },
     process::Signals,
-    settings::{
-        config::{WAIT_ADVICE, explain},
-        servers::{DEFAULT_CONNECT_TIMEOUT, Fleet},
-    },
+    settings::servers::{DEFAULT_CONNECT_TIMEOUT, Fleet},
 };
 
-/// The cause of a refusal if the etcd user lacks a permission.
-const ETCD_DENIAL: &str = "etcdserver: permission denied";
 /// Covers the second for which an empty node waits for the others.
 const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_CONNECT_TIMEOUT: Duration = DEFAULT_CONNECT_TIMEOUT;
@@ -111,12 +106,14 @@ impl Wait {
                     finish_handshake(locker).await;
                     return Ok(());
                 }
-                Err(error @ ConnectError::NoQuorum { .. })
+                Err(ConnectError::NoQuorum { connected, quorum, waited, nodes })
                     if clock::now() < self.reconnect_until =>
                 {
                     if !is_announced {
                         is_announced = true;
-                        note(&format!("waiting for the servers: {error}").replace(WAIT_ADVICE, ""));
+                        note(&format!(
+                            "waiting for the servers: only {connected} of {quorum} required nodes connected within {waited:.1?}: {nodes}"
+                        ));
                     }
                     sleep(clock::POLL_INTERVAL).await;
                 }
@@ -124,13 +121,13 @@ impl Wait {
                     // The deadline has passed, but a busy SQLite file has a deadline of its own.
                     let should_retry = self.pause_for_busy_retry(locker).await;
                     if !should_retry {
-                        return Err(Failure::new(End::NoQuorum, &explain(&error)));
+                        return Err(Failure::new(End::NoQuorum, &error));
                     }
                 }
                 Err(error @ ConnectError::Unfit { .. }) => {
                     return Err(Failure::new(End::NoQuorum, &fleet.explain(&error)));
                 }
-                Err(error) => return Err(Failure::new(End::Usage, &explain(&error))),
+                Err(error) => return Err(Failure::new(End::Usage, &error)),
             }
         }
     }
@@ -273,10 +270,7 @@ pub(crate) async fn denied(locker: &Locker, name: &str) -> Failure {
 }
 
 pub(crate) fn is_denied(locker: &Locker) -> bool {
-    locker
-        .nodes()
-        .iter()
-        .any(|node| matches!(&node.state, NodeState::Refused { why } if why.contains(ETCD_DENIAL)))
+    locker.nodes().iter().any(NodeStatus::is_denied)
 }
 
 /// Reports a missing quorum. The library's own message recommends methods that the command line does not have.
@@ -292,16 +286,11 @@ pub(crate) fn no_quorum(locker: &Locker, name: &str, nodes: &str) -> Failure {
 async fn finish_handshake(locker: &Locker) {
     let mut events = locker.node_events();
     let finished = async {
-        while !locker.is_ready() && locker.nodes().iter().any(is_joining) {
+        while !locker.is_ready() && locker.nodes().iter().any(NodeStatus::is_joining) {
             events.next().await;
         }
     };
     timeout(MAX_CONNECT_TIMEOUT.saturating_sub(MIN_CONNECT_TIMEOUT), finished).await.ok();
-}
-
-/// Whether the node is being inspected, which lasts until the server has loaded its data.
-fn is_joining(node: &NodeStatus) -> bool {
-    node.state == NodeState::Joining || node.state.to_string().ends_with("is loading its data")
 }
 
 /// The state of each node, for a message.

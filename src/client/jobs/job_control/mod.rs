@@ -120,7 +120,7 @@ impl Locker {
         if job.is_none() {
             self.for_lock(name)
                 .check_jobs_are_known()
-                .map_err(|error| error.context("find the job", name))?;
+                .map_err(|error| self.failed_to("find the job", name, error))?;
         }
         Ok(job)
     }
@@ -369,7 +369,7 @@ impl Locker {
         let removed = self.remove_records(&*guard.lease()).boxed().await;
         guard.release().await.ok();
 
-        let removal = removed.map_err(|error| error.context("remove the job", name))?;
+        let removal = removed.map_err(|error| self.failed_to("remove the job", name, error))?;
         if let Some(resumed) = removal.resumed {
             self.spread_resumption(name, resumed).boxed().await?;
         }
@@ -441,8 +441,8 @@ impl Locker {
         lease.write(lease.name(), &NewRecord::History(history.revise())).await.map_err(|nodes| {
             let quorum = self.backend.quorum_size();
             let waited = self.clock.now().since(started);
-            AcquireError::NoQuorum(FailedAttempt { quorum, nodes, attempts: 1, waited })
-                .context("store the history of", lease.name())
+            let attempt = FailedAttempt { quorum, nodes, attempts: 1, waited };
+            self.failed_to("store the history of", lease.name(), AcquireError::NoQuorum(attempt))
         })
     }
 

@@ -117,7 +117,7 @@ impl Locker {
             match checked {
                 Ok(resumption) => return Ok(resumption),
                 Err(error) if error.is_retryable() && waited < wait => had_outage = true,
-                Err(error) => return Err(error.waited(waited).context(UNCONFIRMED, name)),
+                Err(error) => return Err(self.failed_to(UNCONFIRMED, name, error.waited(waited))),
             }
             sleep(JOB_POLL_INTERVAL).await;
         }
@@ -219,7 +219,7 @@ impl Locker {
         name: &str,
     ) -> Result<Option<Record>, AcquireError> {
         let read = self.backend.read_state(kind, name).await;
-        read.map_err(|error| error.context("read the job", name))
+        read.map_err(|error| self.failed_to("read the job", name, error))
     }
 
     pub(in crate::client) async fn write_request(
@@ -229,7 +229,7 @@ impl Locker {
         request: JobRequest,
     ) -> Result<(), AcquireError> {
         let written = self.backend.update_request(kind, name, &request.record()).await;
-        written.map_err(|error| error.context("update the job", name))
+        written.map_err(|error| self.failed_to("update the job", name, error))
     }
 }
 

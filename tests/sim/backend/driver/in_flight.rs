@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::{StreamExt, future::join_all, stream};
-use quorumlock::{AcquireError, LockGuard, Locker, NodeFailure};
+use quorumlock::{AcquireError, LockGuard, Locker, NodeFailure, RunError};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -29,6 +29,8 @@ async fn requests_beyond_the_in_flight_limit_fail_immediately() {
     assert!(four.iter().all(|attempt| attempt.as_ref().is_err_and(AcquireError::is_no_quorum)));
     let error = fifth.unwrap_err();
     assert!(failed(no_quorum(&error), &NodeFailure::Overloaded { in_flight: 4 }).len() >= 2);
+    assert!(error.is_overloaded() && RunError::Acquire(error).is_overloaded());
+    assert!(!four.iter().any(|attempt| attempt.as_ref().is_err_and(AcquireError::is_overloaded)));
     assert_eq!(took, Duration::ZERO);
 }
 

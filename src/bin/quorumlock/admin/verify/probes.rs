@@ -14,11 +14,7 @@ pub(super) struct Outage {
 }
 
 impl Outage {
-    /// Omits the start of the error, which only names a scratch lock, and its advice to call a method.
-    pub(super) fn new(since: Duration, error: &str) -> Self {
-        let parts = error.strip_prefix("cannot acquire ").and_then(|rest| rest.split_once("\": "));
-        let cause = parts.map_or(error, |(_, cause)| cause);
-        let cause = cause.split_once("; call ").map_or(cause, |(cause, _)| cause);
+    pub(super) fn new(since: Duration, cause: &str) -> Self {
         Self { since, cause: cause.to_owned() }
     }
 }
@@ -119,12 +115,7 @@ mod tests {
         let mut probes = Probes::default();
         probes.record(0, MS(10)..MS(11), Some("first".into()), MS(10));
         probes.record(1, MS(20)..MS(22), None, MS(10));
-        probes.record(
-            0,
-            MS(30)..MS(31),
-            Some(r#"cannot acquire "a:b": latest; call x()"#.into()),
-            MS(10),
-        );
+        probes.record(0, MS(30)..MS(31), Some("latest".into()), MS(10));
         let outage = Outage { since: MS(10), cause: "latest".into() };
         assert_eq!(probes.current_outage(MS(35)), Some(outage));
         assert_eq!(probes.longest_outage(MS(35)), MS(25));

@@ -35,6 +35,8 @@ pub mod sqlx;
 #[cfg(any(feature = "postgres", feature = "sqlx", feature = "mysql", feature = "sqlite"))]
 mod sql_rules;
 #[cfg(any(feature = "postgres", feature = "sqlx", feature = "mysql", feature = "sqlite"))]
+mod check_error;
+#[cfg(any(feature = "postgres", feature = "sqlx", feature = "mysql", feature = "sqlite"))]
 mod slow_check;
 
 use crate::types::FencingToken;

@@ -16,7 +16,7 @@ use tokio_postgres::{Client, Transaction, types::Type};
 
 pub use super::sql::{CHECK, MIGRATION};
 use super::{
-    StaleToken,
+    check_error::check_error,
     slow_check::warn_if_slow,
     sql::{IDLE_REMEDY, LIMIT_IDLE_TIME},
     sql_rules,
@@ -90,44 +90,16 @@ pub async fn check(
     Ok(sql_rules::compare(token, row.try_get(0)?)?)
 }
 
-/// The error returned by [`begin`] and [`check`]. After a failed `check`, roll back the transaction.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum CheckError {
-    /// The resource has seen a larger token.
-    #[error(transparent)]
-    Stale(#[from] StaleToken),
-    /// The token exceeds [`FencingToken::MAX`]. It was not sent, because storing it would make
-    /// every valid token stale.
-    #[error("{presented} is too large for a fencing token")]
-    TooLarge {
-        /// The rejected token.
-        presented: FencingToken,
-    },
-    /// The statement returned no row: a trigger or a rule of the table suppressed it.
-    #[error("the fencing token was not recorded; check the fence table for triggers or rules")]
-    NotRecorded,
-    /// The statement failed.
-    #[error("the fencing token could not be checked{}", advice(.0))]
-    Database(#[from] tokio_postgres::Error),
+check_error! {
+    tokio_postgres::Error,
+    /// Returns `true` if the error is a serialization failure or deadlock, so that retrying the
+    /// whole transaction may succeed.
 }
 
 fn advice(error: &tokio_postgres::Error) -> &'static str {
     error.as_db_error().map_or("", |error| sql_rules::advice(error.code().code(), error.message()))
 }
 
-impl CheckError {
-    /// Returns `true` if the token is stale because another client has since acquired the lock.
-    #[must_use]
-    pub fn is_stale(&self) -> bool {
-        matches!(self, Self::Stale(_))
-    }
-
-    /// Returns `true` if the error is a serialization failure or deadlock, so that retrying the
-    /// whole transaction may succeed.
-    #[must_use]
-    pub fn is_retryable(&self) -> bool {
-        let Self::Database(error) = self else { return false };
-        error.code().is_some_and(|state| sql_rules::is_retryable(state.code()))
-    }
+fn is_retryable(error: &tokio_postgres::Error) -> bool {
+    error.code().is_some_and(|state| sql_rules::is_retryable(state.code()))
 }

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
-
-use crate::runtime::mutex::Mutex;
 
 /// Controls whether the tasks of one simulated process are polled.
 #[derive(Clone, Debug, Default)]

@@ -1,6 +1,5 @@
 //! Clocks, randomness, timers and tasks.
 
-pub(crate) mod mutex;
 pub(crate) mod watch;
 pub(crate) mod rng;
 #[cfg(feature = "sim")]
@@ -19,12 +18,13 @@ pub(crate) mod lookup_timer;
 pub(crate) mod boxed;
 
 // The items that many modules use.
+pub(crate) use parking_lot::{Mutex, MutexGuard};
+
 pub(crate) use self::{
     backoff::Backoff,
     boxed::boxed_sync,
     clock::{Clock, Moment, due_after},
     future_set::FutureSet,
-    mutex::{Mutex, MutexGuard},
     rng::RandomSource,
     spawn::{Environment, Placement, Spawner, is_in_runtime},
     timer::Timer,

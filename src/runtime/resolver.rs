@@ -14,12 +14,10 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{
-    clock::{Clock, Moment},
-    mutex::Mutex,
-};
+use super::clock::{Clock, Moment};
 
 /// A lookup that takes this long is slow, and another one may start beside it.
 const SLOW: Duration = Duration::from_secs(1);

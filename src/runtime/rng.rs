@@ -3,10 +3,10 @@
 #[cfg(feature = "sim")]
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use uuid::Uuid;
 
 #[cfg(feature = "sim")]
-use crate::runtime::mutex::Mutex;
 
 /// A system or seeded random number generator.
 #[derive(Clone, Debug, Default)]

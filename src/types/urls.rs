@@ -23,7 +23,8 @@ pub(crate) fn split_urls(list: &str) -> Vec<String> {
 }
 
 /// Returns the text before and after `://`.
-pub(crate) fn split_scheme(url: &str) -> Option<(&str, &str)> {
+#[must_use]
+pub fn split_scheme(url: &str) -> Option<(&str, &str)> {
     url.split_once("://").filter(|(scheme, _)| {
         consists_of(scheme, "+-")
             || scheme.strip_prefix("postgresql+").is_some_and(|driver| consists_of(driver, "_"))
@@ -32,14 +33,16 @@ pub(crate) fn split_scheme(url: &str) -> Option<(&str, &str)> {
 }
 
 /// Whether the text is a PostgreSQL connection string. `SQLAlchemy` appends its driver to the scheme.
-pub(crate) fn is_postgres(text: &str) -> bool {
+#[must_use]
+pub fn is_postgres(text: &str) -> bool {
     let Some((scheme, _)) = split_scheme(text) else { return is_keyword_string(text) };
     let scheme = scheme.to_ascii_lowercase();
     matches!(scheme.split('+').next(), Some("postgres" | "postgresql" | "postgis" | JDBC))
 }
 
 /// Whether the text has libpq's form `host=… dbname=…`.
-pub(crate) fn is_keyword_string(text: &str) -> bool {
+#[must_use]
+pub fn is_keyword_string(text: &str) -> bool {
     let Some((first_key, _)) = text.split_once('=') else { return false };
     if !consists_of(first_key.trim(), "_") {
         return false;
@@ -48,6 +51,21 @@ pub(crate) fn is_keyword_string(text: &str) -> bool {
     // A key is the last word before an `=`.
     let mut keys = text.split('=').rev().skip(1).filter_map(|part| part.split_whitespace().last());
     keys.any(|key| matches!(key, "host" | "hostaddr" | "port" | "dbname" | "user" | "service"))
+}
+
+/// Whether the text before the `@` of a PostgreSQL URL is a login with a `?`, and not `host:port?name=a`.
+#[must_use]
+pub fn has_question_mark_in_password(login: &str) -> bool {
+    if login.contains('/') {
+        return false;
+    }
+    let Some((before, after)) = login.split_once('?') else { return false };
+    let Some((_, after_colon)) = before.rsplit_once(':') else { return false };
+
+    let port = after_colon.split(',').next().unwrap_or_default();
+    let is_address = port.ends_with(']') || port.bytes().all(|byte| byte.is_ascii_digit());
+    let is_query = is_address && after.contains('=');
+    !is_query
 }
 
 /// Returns the scheme and address of a URL. Anything that could belong to a password is omitted.
@@ -75,7 +93,8 @@ fn address(rest: &str) -> Option<&str> {
 }
 
 /// Whether the text is not empty, and has only ASCII letters, digits and this `punctuation`.
-pub(crate) fn consists_of(text: &str, punctuation: &str) -> bool {
+#[must_use]
+pub fn consists_of(text: &str, punctuation: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
 }
 

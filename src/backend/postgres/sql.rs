@@ -8,17 +8,13 @@ pub(super) struct Bytea(pub(super) Arc<str>);
 
 impl fmt::Display for Bytea {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let digits = self.0.bytes().flat_map(|byte| [byte >> 4, byte & 15]);
-        let hex: String = digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect();
-        write!(f, "E'\\\\x{hex}'::bytea")
+        write!(f, "E'\\\\x{}'::bytea", hex::encode(&*self.0))
     }
 }
 
 /// Decodes the result of `encode(value, 'hex')`.
-pub(super) fn from_hex(hex: &str) -> String {
-    let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-    let bytes: Vec<u8> = hex.as_bytes().chunks(2).filter_map(byte).collect();
-    String::from_utf8_lossy(&bytes).into_owned()
+pub(super) fn from_hex(digits: &str) -> String {
+    String::from_utf8_lossy(&hex::decode(digits).unwrap_or_default()).into_owned()
 }
 
 /// Makes the current transaction durable. Usable as an extra column.

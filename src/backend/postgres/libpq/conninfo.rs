@@ -4,7 +4,9 @@
 
 use percent_encoding::percent_decode_str;
 
-use crate::types::urls::{is_keyword_string, is_postgres, split_scheme};
+use crate::types::urls::{
+    has_question_mark_in_password, is_keyword_string, is_postgres, split_scheme,
+};
 
 pub(super) const ESCAPE: &str = "percent-encode special characters in the password";
 const QUOTE: &str = "put values that are empty or contain spaces in single quotes";
@@ -147,19 +149,6 @@ fn escape_question_marks(rest: &str) -> String {
         }
         Some(_) | None => rest.to_owned(),
     }
-}
-
-fn has_question_mark_in_password(login: &str) -> bool {
-    if login.contains('/') {
-        return false;
-    }
-    let Some((before, after)) = login.split_once('?') else { return false };
-    let Some((_, after_colon)) = before.rsplit_once(':') else { return false };
-
-    let port = after_colon.split(',').next().unwrap_or_default();
-    let is_address = port.ends_with(']') || port.bytes().all(|byte| byte.is_ascii_digit());
-    let is_query = is_address && after.contains('=');
-    !is_query
 }
 
 /// Returns the host without brackets, and the port, which may be empty.

@@ -2,6 +2,7 @@
 
 use std::io::{self, IsTerminal, Write};
 
+use super::show::escape;
 use crate::exit::End;
 
 /// The maximum number of characters in a message.
@@ -41,16 +42,7 @@ pub(crate) fn note_if_interactive(text: &str) {
 
 /// Escapes and shortens untrusted text. Keeps the end, which usually states the cause.
 pub(crate) fn one_line(text: &str) -> String {
-    let mut shown = Vec::new();
-    for c in text.chars() {
-        // The ranges are line separators and bidirectional overrides.
-        if c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
-            shown.extend(c.escape_default());
-        } else {
-            shown.push(c);
-        }
-    }
-
+    let mut shown: Vec<char> = escape(text).collect();
     if shown.len() > MAX_CHARS {
         shown.splice(MAX_CHARS / 2..shown.len().saturating_sub(MAX_CHARS / 2), ['…']);
     }
@@ -63,7 +55,7 @@ mod tests {
 
     #[test]
     fn messages_are_escaped_and_bounded() {
-        assert_eq!(one_line("ä\n\x1b[2J\u{202e}"), r"ä\n\u{1b}[2J\u{202e}");
+        assert_eq!(one_line("ä\n\x1b[2J\u{202e}\u{200b}"), r"ä\n\u{1b}[2J\u{202e}\u{200b}");
         let long = one_line(&format!("name {}: cause", "\x1b".repeat(9_000)));
         assert!(long.starts_with("name") && long.ends_with("cause") && long.len() < 2_000);
     }

@@ -1,19 +1,20 @@
 //! Table and JSON output.
 
 use std::{
-    env,
-    io::{self, IsTerminal, Write},
+    io::{self, Write},
     sync::OnceLock,
     time::Duration,
 };
 
+use anstream::{AutoStream, ColorChoice};
 use quorumlock::Holder;
 use serde_json::Value;
+use tabwriter::TabWriter;
 
 /// The limits on the length of a message and of a cell, in characters.
 const MAX_TEXT: usize = 4096;
 const MAX_CELL: usize = 1024;
-/// A longer cell does not widen the other rows.
+/// A row with a longer cell is not aligned, so that it does not widen the other rows.
 const MAX_COLUMN_WIDTH: usize = 80;
 
 /// Prints `all` as JSON, or the array at the JSON pointer `path` as a table.
@@ -22,8 +23,8 @@ pub(crate) fn show(as_json: bool, all: &Value, path: &str, columns: &[&str]) {
         return show_json(all);
     }
     let rows = all.pointer(path).and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-    let has_colours = io::stdout().is_terminal() && env::var_os("NO_COLOR").is_none();
-    write(table(rows, columns, has_colours));
+    let has_colours = AutoStream::choice(&io::stdout()) != ColorChoice::Never;
+    finish_write(write_table(io::stdout().lock(), rows, columns, has_colours));
 }
 
 /// Prints `value` as JSON.
@@ -51,48 +52,43 @@ pub(crate) fn write_error() -> Option<&'static io::Error> {
     WRITE_ERROR.get()
 }
 
-/// Formats a table. With colours, servers that cannot vote are red.
-fn table(rows: &[Value], columns: &[&str], has_colours: bool) -> String {
+/// Writes a table. With colours, servers that cannot vote are red.
+fn write_table(
+    mut output: impl Write,
+    rows: &[Value],
+    columns: &[&str],
+    has_colours: bool,
+) -> io::Result<()> {
     let head = columns.iter().map(|column| column.trim_end_matches("_ms").to_uppercase());
-    let mut lines = vec![Line { cells: head.collect(), is_red: false }];
+    let mut lines: Vec<(Vec<String>, bool)> = vec![(head.collect(), false)];
     for row in rows {
         let cells = columns.iter().map(|column| cell(row.get(column), column.ends_with("_ms")));
         let cannot_vote = row.get("votes") == Some(&Value::Bool(false));
-        lines.push(Line { cells: cells.collect(), is_red: has_colours && cannot_vote });
+        lines.push((cells.collect(), has_colours && cannot_vote));
     }
 
-    let widths: Vec<_> = (0..columns.len()).map(|column| column_width(&lines, column)).collect();
-    lines.iter().map(|line| line.format(&widths)).collect()
-}
-
-/// The heading or one row of a table.
-struct Line {
-    cells: Vec<String>,
-    is_red: bool,
-}
-
-impl Line {
-    fn format(&self, widths: &[usize]) -> String {
-        let padded = self.cells.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}  "));
-        let text: String = padded.collect();
-        let text = text.trim_end();
-        if self.is_red { format!("\x1b[31m{text}\x1b[0m\n") } else { format!("{text}\n") }
+    let is_wide =
+        |cells: &[String]| cells.iter().any(|cell| cell.chars().count() > MAX_COLUMN_WIDTH);
+    let mut aligned = TabWriter::new(Vec::new()).minwidth(0);
+    for (cells, _) in lines.iter().filter(|(cells, _)| !is_wide(cells)) {
+        writeln!(aligned, "{}", cells.join("\t"))?;
     }
-}
+    let aligned = aligned.into_inner().map_err(io::Error::other)?;
+    let aligned = String::from_utf8_lossy(&aligned);
+    let mut aligned = aligned.lines();
 
-fn column_width(lines: &[Line], column: usize) -> usize {
-    lines
-        .iter()
-        .filter_map(|line| line.cells.get(column))
-        .map(|cell| cell.chars().count())
-        .filter(|width| *width <= MAX_COLUMN_WIDTH)
-        .max()
-        .unwrap_or(0)
+    for (cells, is_red) in &lines {
+        let unaligned = cells.join("  ");
+        let text = if is_wide(cells) { &unaligned } else { aligned.next().unwrap_or_default() };
+        let (start, end) = if *is_red { ("\x1b[31m", "\x1b[0m") } else { ("", "") };
+        writeln!(output, "{start}{}{end}", text.trim_end())?;
+    }
+    Ok(())
 }
 
 fn cell(value: Option<&Value>, is_milliseconds: bool) -> String {
     match value {
-        Some(Value::String(text)) => escape(text, MAX_CELL),
+        Some(Value::String(text)) => shortened(text, MAX_CELL),
         Some(Value::Bool(flag)) => (if *flag { "yes" } else { "no" }).to_owned(),
         Some(Value::Null) | None => String::new(),
         Some(ms) if is_milliseconds => duration(Duration::from_millis(ms.as_u64().unwrap_or(0))),
@@ -119,7 +115,7 @@ pub(crate) fn lifetime(ttl: Duration, as_json: bool) -> Value {
 
 /// Escapes and truncates untrusted text, such as lock names, identities and server errors.
 pub(crate) fn printable(text: &str) -> String {
-    escape(text, MAX_TEXT)
+    shortened(text, MAX_TEXT)
 }
 
 /// Names a holder in a sentence. Keys that other programs write, such as `etcdctl lock`, have no identity.
@@ -127,19 +123,17 @@ pub(crate) fn holder_name(holder: &Holder) -> &str {
     if holder.identity().is_empty() { "an unidentified client" } else { holder.identity() }
 }
 
-fn escape(text: &str, limit: usize) -> String {
-    let mut shown = String::with_capacity(text.len().min(limit));
-    for c in text.chars().take(limit.saturating_add(1)) {
-        if needs_escape(c) {
-            shown.extend(c.escape_default());
-        } else {
-            shown.push(c);
-        }
-    }
+fn shortened(text: &str, limit: usize) -> String {
+    let mut shown: String = escape(text).take(limit.saturating_add(1)).collect();
     if let Some((end, _)) = shown.char_indices().nth(limit) {
         shown.replace_range(end.., "…");
     }
     shown
+}
+
+/// Escapes the characters that are not safe to display.
+pub(super) fn escape(text: &str) -> impl Iterator<Item = char> {
+    text.chars().flat_map(|c| if needs_escape(c) { c.escape_default().collect() } else { vec![c] })
 }
 
 /// Whether a character controls the terminal, breaks the line, reorders text or is invisible.
@@ -167,6 +161,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    fn table(rows: &[Value], columns: &[&str], has_colours: bool) -> String {
+        let mut output = Vec::new();
+        write_table(&mut output, rows, columns, has_colours).unwrap();
+        String::from_utf8(output).unwrap()
+    }
+
+    #[test]
+    fn wide_characters_are_aligned() {
+        let rows = [json!({ "a": "注文", "b": 1 }), json!({ "a": "abc", "b": 2 })];
+        assert_eq!(table(&rows, &["a", "b"], false), "A     B\n注文  1\nabc   2\n");
+    }
 
     #[test]
     fn untrusted_text_is_escaped_and_bounded() {

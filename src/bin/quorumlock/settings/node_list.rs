@@ -1,6 +1,9 @@
 //! Turns a node list, as an operator types it, into URLs.
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use quorumlock::internal::{
+    consists_of, has_question_mark_in_password, is_keyword_string, is_postgres, split_scheme,
+};
 
 /// Splits a list at commas and whitespace, lowercases schemes, and adds `redis://` to bare addresses.
 ///
@@ -68,7 +71,7 @@ pub(crate) fn with_credentials(url: &str, username: &str, password: &str) -> Str
     };
 
     // The URL is `scheme://own_username:own_password@host`, followed by `tail`: its path and query.
-    let (authority, tail) = split_authority(scheme, rest);
+    let (authority, tail) = split_authority(rest, is_postgres(url));
     let (own, host) = authority.rsplit_once('@').unwrap_or(("", authority));
     let (own_username, own_password) = own.split_once(':').unwrap_or((own, ""));
 
@@ -104,10 +107,9 @@ fn with_credential_keywords(keywords: &str, username: &str, password: &str) -> S
 }
 
 /// Splits the text after `scheme://` where its path or query starts.
-fn split_authority<'a>(scheme: &str, rest: &'a str) -> (&'a str, &'a str) {
-    let is_postgres = scheme.trim_start_matches("jdbc:").starts_with("postg");
-    let search_from = match login_with_question_mark(rest) {
-        Some(login) if is_postgres => login.len(),
+fn split_authority(rest: &str, is_postgres: bool) -> (&str, &str) {
+    let search_from = match rest.split_once('@') {
+        Some((login, _)) if is_postgres && has_question_mark_in_password(login) => login.len(),
         _ => 0,
     };
 
@@ -122,18 +124,6 @@ fn has_parameter(path_and_query: &str, prefixes: [&str; 2]) -> bool {
     pairs.any(|pair| prefixes.iter().any(|prefix| pair.starts_with(prefix)))
 }
 
-/// Returns `user:password` if the library reads its `?` as part of a PostgreSQL password.
-fn login_with_question_mark(rest: &str) -> Option<&str> {
-    let (login, _) = rest.split_once('@').filter(|(login, _)| !login.contains('/'))?;
-    let (before, after) = login.split_once('?')?;
-    let port = before.rsplit_once(':')?.1.split(',').next()?;
-    let is_address = port.ends_with(']') || port.bytes().all(|byte| byte.is_ascii_digit());
-
-    // As in `host:5432?user=a@b`.
-    let starts_query = is_address && after.contains('=');
-    if starts_query { None } else { Some(login) }
-}
-
 /// Shortens an argument that may be the rest of an unquoted node list, if it contains a password.
 pub(crate) fn without_password(argument: &str) -> String {
     let lowercase = argument.to_ascii_lowercase();
@@ -146,20 +136,8 @@ pub(crate) fn without_password(argument: &str) -> String {
     }
 }
 
-/// Whether the text starts like PostgreSQL's `host=… dbname=…`, in which commas and spaces do not separate nodes.
-pub(crate) fn is_keyword_string(text: &str) -> bool {
-    text.split_once('=').is_some_and(|(key, _)| consists_of(key.trim(), "_"))
-}
-
 fn is_separator(c: char) -> bool {
     c == ',' || c.is_whitespace()
-}
-
-fn split_scheme(url: &str) -> Option<(&str, &str)> {
-    let (scheme, rest) = url.split_once("://")?;
-    let punctuation = if scheme.starts_with("postgresql+") { "+_" } else { "+-" };
-    let is_scheme = consists_of(scheme, punctuation) || scheme == "jdbc:postgresql";
-    is_scheme.then_some((scheme, rest))
 }
 
 fn is_address(text: &str) -> bool {
@@ -168,10 +146,6 @@ fn is_address(text: &str) -> bool {
         _ => text,
     };
     consists_of(host, if host.starts_with('[') { "[:.]" } else { ".-_" })
-}
-
-fn consists_of(text: &str, punctuation: &str) -> bool {
-    !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use quorumlock::{Credentials, LockerBuilder};
+use quorumlock::{Credentials, LockerBuilder, internal::is_keyword_string};
 use tokio::task::spawn_blocking;
 
 use super::{config::Config, node_list};
@@ -44,7 +44,7 @@ pub(super) fn apply(
 
 /// The callback is unsupported on etcd and MySQL, and would replace a URL's own password.
 fn accepts_callback(url: &str) -> bool {
-    if node_list::is_keyword_string(url) {
+    if is_keyword_string(url) {
         return !url.contains("password");
     }
     !url.starts_with("etcd")

@@ -1,19 +1,15 @@
 //! The backends that hold locks.
 
-pub(crate) mod capacity;
+pub(crate) mod heartbeat;
+pub(crate) mod limits;
 pub(crate) mod status;
 pub(crate) mod metrics;
 mod status_sender;
-pub(crate) mod heartbeat;
 pub(crate) mod loss_log;
 pub(crate) mod usage;
 pub(crate) mod loss;
-pub(crate) mod local_queue;
-pub(crate) mod slot_turns;
 mod abandoned;
 mod relogin;
-pub(crate) mod headroom;
-mod throttle;
 pub(crate) mod exit_log;
 pub(crate) mod outage_log;
 pub(crate) mod node_outages;

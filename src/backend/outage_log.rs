@@ -7,7 +7,7 @@ use std::{fmt::Display, mem, time::Duration};
 use tokio::time::Instant;
 
 use super::{
-    headroom,
+    limits::headroom,
     status::{NodeState, StatusReceiver},
 };
 use crate::{

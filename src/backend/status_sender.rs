@@ -3,7 +3,7 @@
 use std::sync::{Arc, atomic::AtomicUsize};
 
 use super::{
-    capacity::InFlight,
+    limits::capacity::InFlight,
     metrics,
     status::{Cause, NodeState, Snapshot, StatusReceiver},
 };

@@ -16,7 +16,7 @@ use super::{
     timing::{HEDGE_DELAY, RETRY_TIMEOUT},
 };
 use crate::{
-    backend::{capacity::InFlight, certificate_advice::advise_ca},
+    backend::{certificate_advice::advise_ca, limits::capacity::InFlight},
     runtime::{Mutex, MutexGuard, Spawner, lookup_timer::LookupTimer, watch},
     types::{NodeFailure, NodeName, NodeOutcome, NodeReport, Remedy},
 };

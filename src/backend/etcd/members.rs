@@ -25,7 +25,10 @@ use super::{
     timing::{HEDGE_DELAY, RETRY_TIMEOUT},
 };
 use crate::{
-    backend::{capacity, outage_log::OutageLog, throttle::Share},
+    backend::{
+        limits::{capacity, throttle::Share},
+        outage_log::OutageLog,
+    },
     runtime::{Spawner, due_after, watch},
     types::{
         Answer, NodeFailure, NodeName, NodeOutcome, NodeReport, NodeReports, explanation::Cause,

@@ -27,15 +27,13 @@ use super::{
 };
 use crate::{
     backend::{
-        headroom,
         leased::{
             health::{failed_attempt, unavailable},
             outcome,
             renewal::Registration,
         },
+        limits::{headroom, slot_turns::SlotTurns, throttle::Share},
         loss::Expiring,
-        slot_turns::SlotTurns,
-        throttle::Share,
     },
     runtime::{Moment, RandomSource, due_after},
     types::{

@@ -29,7 +29,7 @@ use super::{
     timing::{POLL_INTERVAL, RETRY_TIMEOUT},
 };
 use crate::{
-    backend::{capacity::Permit, throttle::Share},
+    backend::limits::{capacity::Permit, throttle::Share},
     runtime::due_after,
     types::{NodeFailure, NodeOutcome, NodeReports},
 };

@@ -23,14 +23,13 @@ use super::{
 use crate::{
     backend::{
         abandoned::Abandoned,
-        headroom::Headroom,
         interface::{RecordKind, Unanswered},
         leased::{
             attempts::{Attempts, LateAfter},
             health::{DRAIN_TIMEOUT, wait_for_member, wait_for_shutdown},
             renewal::Renewals,
         },
-        local_queue::LocalQueues,
+        limits::{headroom::Headroom, local_queue::LocalQueues},
         node_outages,
         status::{NodeState, StatusReceiver},
     },

@@ -29,7 +29,7 @@ use crate::{
     backend::{
         interface::{Grant, INSPECT_ONLY},
         leased::{health::failed_attempt, timer::LeaseTimer},
-        local_queue::Waiter,
+        limits::local_queue::Waiter,
         loss::Expiring,
     },
     runtime::{Moment, due_after},

@@ -11,12 +11,12 @@ use super::{
 };
 use crate::{
     backend::{
-        headroom::Headroom,
         interface::{
             Administration, Change, Grant, INSPECT_ONLY, JobRecords, Locks, Occupancy, Pending,
             PolledLock, READ_ONLY, RecordKind, States, Unanswered,
         },
         leased::health::wait_for_member,
+        limits::headroom::Headroom,
         outage_log::OutageLog,
         status::StatusReceiver,
     },

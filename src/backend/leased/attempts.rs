@@ -1,4 +1,4 @@
-//! Applies the [throttle](crate::backend::throttle) to the attempts on etcd and PostgreSQL.
+//! Applies the [throttle](crate::backend::limits::throttle) to the attempts on etcd and PostgreSQL.
 //!
 //! Stores have none. Their few slots also carry the polls and reads, so a lower limit fails calls
 //! after a stall or on a slower disk, which a client cannot tell from the load of other clients.
@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use crate::{
-    backend::throttle::{Cost, Kind, Limits, Share, Throttle},
+    backend::limits::throttle::{Cost, Kind, Limits, Share, Throttle},
     runtime::{Environment, due_after},
     types::{Key, LockParams, NodeFailure, options::Precedence},
 };

@@ -11,7 +11,7 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use super::timer::LeaseTimer;
 use crate::{
     backend::{
-        headroom::{Demand, Headroom},
+        limits::headroom::{Demand, Headroom},
         loss::{Expiring, LossSignal, expire_without_runtime},
         metrics::Reason,
     },

@@ -1,6 +1,6 @@
 //! Keeps calls that take several locks within the client's limit on held locks.
 //!
-//! Only a call's first lock waits for [headroom](crate::backend::headroom), because partial sets
+//! Only a call's first lock waits for [headroom](crate::backend::limits::headroom), because partial sets
 //! could otherwise wait for each other. A burst of calls can all pass that point, and then take more
 //! locks than the client can renew. Shortly before that, only one set may therefore proceed, and the
 //! others release their locks and start over.

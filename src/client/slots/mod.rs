@@ -12,7 +12,7 @@ use std::{
 use crate::{
     backend::{
         interface::{Backend, Grant, Occupancy},
-        slot_turns::SlotTurns,
+        limits::slot_turns::SlotTurns,
     },
     types::{
         AcquireError, Key, LockParams, OptionsError,

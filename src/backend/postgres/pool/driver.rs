@@ -44,7 +44,7 @@ use super::{
 };
 use crate::{
     backend::{
-        headroom::Headroom,
+        limits::headroom::Headroom,
         postgres::{
             abandoned::{Label, Terminations},
             connection::{Connection, Rows},

@@ -43,10 +43,12 @@ use super::{
 };
 use crate::{
     backend::{
-        capacity::{Class, InFlight, Permit},
-        headroom::Headroom,
         leased::health::{failed_attempt, unavailable},
-        throttle::Share,
+        limits::{
+            capacity::{Class, InFlight, Permit},
+            headroom::Headroom,
+            throttle::Share,
+        },
     },
     runtime::{Clock, Moment, Mutex},
     types::{

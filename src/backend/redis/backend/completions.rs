@@ -6,7 +6,7 @@ use futures::StreamExt;
 
 use super::RedisBackend;
 use crate::{
-    backend::{interface::RecordKind, throttle::Kind},
+    backend::{interface::RecordKind, limits::throttle::Kind},
     types::{AcquireError, Answer, NodeOutcome},
 };
 

@@ -8,6 +8,7 @@ use tokio::time::timeout_at;
 use crate::{
     backend::{
         interface::PolledLock,
+        limits::throttle::Kind,
         redis::{
             protocol::{
                 admin::{Admin, StoredLock},
@@ -16,7 +17,6 @@ use crate::{
             },
             quorum::Quorum,
         },
-        throttle::Kind,
     },
     runtime::{Moment, due_after},
     types::{

@@ -5,12 +5,12 @@ use std::time::Duration;
 use crate::{
     backend::{
         interface::Occupancy,
+        limits::throttle::{Cost, Kind},
         redis::{
             protocol::Operation,
             quorum::{Quorum, acquire::STEP_WAIT, reads::LONGEST_READ_TIMEOUT, round::Round},
             safety::tally::Tally,
         },
-        throttle::{Cost, Kind},
     },
     runtime::due_after,
     types::{AcquireError, Answer, Key, NodeFailure, NodeOutcome, blocking, quorum},

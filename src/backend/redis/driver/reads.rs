@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use crate::{
-    backend::throttle::Share,
+    backend::limits::throttle::Share,
     types::{Key, NodeFailure},
 };
 

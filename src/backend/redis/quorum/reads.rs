@@ -7,8 +7,8 @@ use futures::{FutureExt, stream::FuturesUnordered};
 use super::Quorum;
 use crate::{
     backend::{
+        limits::throttle::{Cost, Kind},
         redis::driver::Reading,
-        throttle::{Cost, Kind},
     },
     runtime::due_after,
     types::{AcquireError, Key},

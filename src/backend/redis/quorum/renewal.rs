@@ -31,8 +31,8 @@ use super::{
 };
 use crate::{
     backend::{
-        headroom::{Demand, Headroom},
         heartbeat::Heartbeat,
+        limits::headroom::{Demand, Headroom},
         loss::expire_without_runtime,
         redis::{
             admission::shared_layout::SharedLayout,

@@ -10,11 +10,11 @@ use tokio::{sync::oneshot, time::timeout};
 use super::{Quorum, claim::Claim, decision::decide};
 use crate::{
     backend::{
+        limits::throttle::Slot,
         redis::{
             driver::{NodeDriver, Reading, Release, ReleaseKind},
             safety::{Ended, tally::Decision},
         },
-        throttle::Slot,
     },
     runtime::Moment,
     types::{

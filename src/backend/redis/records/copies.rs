@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::{
     backend::{
         interface::RecordKind,
+        limits::throttle::Kind,
         loss::Expiring,
         redis::{
             admission::AdmissionRecord,
@@ -24,7 +25,6 @@ use crate::{
             quorum::{Quorum, lease::Lease, round::Round},
             safety::tally::Tally,
         },
-        throttle::Kind,
     },
     runtime::Moment,
     types::{

@@ -23,13 +23,12 @@ use super::{
 };
 use crate::{
     backend::{
-        headroom::Headroom,
         interface::{
             Administration, Backend, Grant, JobRecords, Locks, Occupancy, Pending, PolledLock,
             RecordKind, States, Unanswered,
         },
+        limits::{headroom::Headroom, slot_turns::SlotTurns},
         outage_log::OutageLog,
-        slot_turns::SlotTurns,
         status::StatusReceiver,
     },
     runtime::Environment,

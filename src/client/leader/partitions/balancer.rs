@@ -18,7 +18,7 @@ use super::{
     term::Term,
 };
 use crate::{
-    backend::headroom::{self, REMEDY},
+    backend::limits::headroom::{self, REMEDY},
     client::{
         guard::fenced_guard::FencedGuard,
         locker::{Locker, check_runtime},

@@ -8,7 +8,7 @@ use futures::{FutureExt, TryStreamExt, future::join_all, stream::FuturesUnordere
 
 use crate::client::guard::spans::IfHeld;
 use crate::{
-    backend::headroom,
+    backend::limits::headroom,
     client::{
         guard::LockGuard,
         locker::Locker,

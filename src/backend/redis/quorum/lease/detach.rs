@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::Lease;
 use crate::{
     backend::{
+        limits::throttle::Slot,
         redis::{
             driver::ReleaseKind,
             quorum::{Quorum, acquiring::ALL_NODES, round::Round},
@@ -13,7 +14,6 @@ use crate::{
                 tally::{Ownership, Tally},
             },
         },
-        throttle::Slot,
     },
     runtime::Moment,
     types::{

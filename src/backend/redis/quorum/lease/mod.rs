@@ -33,6 +33,7 @@ use self::state::State;
 use super::{Quorum, attempt::Granted, ownership, round::Round};
 use crate::{
     backend::{
+        limits::throttle::Slot,
         loss::{Expiring, LossSignal},
         loss_log::Terms,
         metrics::Reason,
@@ -40,7 +41,6 @@ use crate::{
             driver::{ReleaseKind, ReplyTo},
             safety::{Reply, tally::Ownership},
         },
-        throttle::Slot,
     },
     runtime::{Moment, Mutex, MutexGuard},
     types::{

@@ -37,8 +37,8 @@ use tokio::{
 
 pub(crate) use self::load::Demand;
 use self::load::Samples;
-use super::heartbeat::Heartbeat;
 use crate::{
+    backend::heartbeat::Heartbeat,
     runtime::{Clock, Moment, Mutex, watch},
     types::{AcquireError, LockParams, NodeFailure},
 };

@@ -9,7 +9,7 @@ use std::sync::{
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Class {
+pub(in crate::backend) enum Class {
     Acquire,
     /// A caller's request for a lock that was already granted, such as `extend`.
     Holder,
@@ -19,14 +19,14 @@ pub(super) enum Class {
 
 /// The number of requests of each class that are queued or awaiting a reply.
 #[derive(Debug, Default)]
-pub(super) struct InFlight {
+pub(in crate::backend) struct InFlight {
     acquire: AtomicUsize,
     holder: AtomicUsize,
     renewal: AtomicUsize,
 }
 
 impl InFlight {
-    pub(super) fn counter(&self, class: Class) -> &AtomicUsize {
+    pub(in crate::backend) fn counter(&self, class: Class) -> &AtomicUsize {
         match class {
             Class::Acquire => &self.acquire,
             Class::Holder => &self.holder,
@@ -35,7 +35,7 @@ impl InFlight {
     }
 
     /// Returns the count of the class that is closest to its limit.
-    pub(super) fn busiest(&self) -> usize {
+    pub(in crate::backend) fn busiest(&self) -> usize {
         let counters = [&self.acquire, &self.holder, &self.renewal];
         counters.iter().map(|counter| counter.load(Ordering::Relaxed)).fold(0, usize::max)
     }
@@ -43,20 +43,24 @@ impl InFlight {
 
 /// Counts one request against the limit of its class until it is dropped.
 #[derive(Debug)]
-pub(super) struct Permit {
+pub(in crate::backend) struct Permit {
     in_flight: Arc<InFlight>,
     class: Class,
 }
 
 impl Permit {
-    pub(super) fn take(in_flight: &Arc<InFlight>, class: Class, max: usize) -> Option<Self> {
+    pub(in crate::backend) fn take(
+        in_flight: &Arc<InFlight>,
+        class: Class,
+        max: usize,
+    ) -> Option<Self> {
         let permit = Self { in_flight: Arc::clone(in_flight), class };
         let earlier = in_flight.counter(class).fetch_add(1, Ordering::Relaxed);
         // Over the limit, dropping the permit undoes the increment.
         (earlier < max).then_some(permit)
     }
 
-    pub(super) fn is_renewal(&self) -> bool {
+    pub(in crate::backend) fn is_renewal(&self) -> bool {
         self.class == Class::Renewal
     }
 }

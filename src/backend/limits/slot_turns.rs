@@ -37,7 +37,10 @@ impl SlotTurns {
 
     /// Waits for a turn, and runs `extension`. An extended slot serves a caller, and so uses the turn
     /// up. If the extension returns `None` or is cancelled, the turn passes to another slot.
-    pub(super) async fn run<T>(&self, extension: impl Future<Output = Option<T>>) -> Option<T> {
+    pub(in crate::backend) async fn run<T>(
+        &self,
+        extension: impl Future<Output = Option<T>>,
+    ) -> Option<T> {
         let turn = self.available.acquire().await.ok()?;
         let extended = extension.await?;
 

@@ -12,8 +12,10 @@ use tokio::{sync::Notify, task::coop::consume_budget, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    loss_log::{Loss, LossLog, Terms},
-    metrics::{Held, Reason},
+    telemetry::{
+        loss_log::{Loss, LossLog, Terms},
+        metrics::{Held, Reason},
+    },
     usage::Usage,
 };
 use crate::runtime::{Moment, Mutex, MutexGuard, clock::POLL_INTERVAL, is_in_runtime};

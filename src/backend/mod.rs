@@ -3,18 +3,13 @@
 pub(crate) mod heartbeat;
 pub(crate) mod limits;
 pub(crate) mod status;
-pub(crate) mod metrics;
+pub(crate) mod telemetry;
 mod status_sender;
-pub(crate) mod loss_log;
 pub(crate) mod usage;
 pub(crate) mod loss;
 mod abandoned;
 mod relogin;
-pub(crate) mod exit_log;
-pub(crate) mod outage_log;
-pub(crate) mod node_outages;
 pub(crate) mod certificate_advice;
-mod max_ttl_warning;
 pub(crate) mod interface;
 mod batches;
 #[cfg(feature = "cli")]

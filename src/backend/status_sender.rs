@@ -4,8 +4,8 @@ use std::sync::{Arc, atomic::AtomicUsize};
 
 use super::{
     limits::capacity::InFlight,
-    metrics,
     status::{Cause, NodeState, Snapshot, StatusReceiver},
+    telemetry::metrics,
 };
 use crate::{runtime::watch, types::NodeName};
 

@@ -10,7 +10,7 @@ use crate::{
         interface::{self, NewRecord, Pending, RecordKind},
         leased::health::unavailable,
         loss::{Expiring, LossSignal},
-        metrics::Reason,
+        telemetry::metrics::Reason,
     },
     types::{
         Answer, DetachError, ExtendError, LockParams, NodeReports, OptionsError, OwnerId, Record,

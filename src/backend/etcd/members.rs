@@ -27,7 +27,7 @@ use super::{
 use crate::{
     backend::{
         limits::{capacity, throttle::Share},
-        outage_log::OutageLog,
+        telemetry::outage_log::OutageLog,
     },
     runtime::{Spawner, due_after, watch},
     types::{

@@ -31,8 +31,8 @@ use super::{
 use crate::{
     backend::{
         abandoned::Abandoned,
-        exit_log::ExitLog,
         store::{Entry, lock_name},
+        telemetry::exit_log::ExitLog,
     },
     runtime::{Moment, Mutex, RandomSource},
     types::{NodeFailure, OwnerId, millis},

@@ -2,7 +2,7 @@
 
 use super::timer::LeaseTimer;
 use crate::{
-    backend::{loss::Expiring, metrics::Reason},
+    backend::{loss::Expiring, telemetry::metrics::Reason},
     runtime::Moment,
     types::{Answer, ExtendError, LockParams, NodeFailure, NodeReports, Outcome, ReleaseError},
 };

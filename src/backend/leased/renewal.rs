@@ -13,7 +13,7 @@ use crate::{
     backend::{
         limits::headroom::{Demand, Headroom},
         loss::{Expiring, LossSignal, expire_without_runtime},
-        metrics::Reason,
+        telemetry::metrics::Reason,
     },
     runtime::{Mutex, MutexGuard, Spawner, clock::POLL_INTERVAL, due_after},
     types::AcquireError,

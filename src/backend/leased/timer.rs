@@ -12,8 +12,7 @@ use tokio::time::timeout;
 use crate::{
     backend::{
         loss::{Expiring, LossSignal},
-        loss_log::Terms,
-        metrics::Reason,
+        telemetry::{loss_log::Terms, metrics::Reason},
     },
     runtime::{Clock, Moment, Mutex, MutexGuard},
     types::{LockParams, validity::valid_until},

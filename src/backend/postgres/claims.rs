@@ -21,7 +21,7 @@ use super::{
     sql::Bytea,
 };
 use crate::{
-    backend::{abandoned::Abandoned, exit_log::ExitLog},
+    backend::{abandoned::Abandoned, telemetry::exit_log::ExitLog},
     runtime::{Backoff, Mutex, MutexGuard, RandomSource},
     types::{NodeFailure, OwnerId, TicketId},
 };

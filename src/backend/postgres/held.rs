@@ -16,7 +16,7 @@ use crate::{
         interface::{self, NewRecord, Pending, RecordKind},
         leased::{health::unavailable, outcome, renewal::Registration},
         loss::{Expiring, LossSignal},
-        metrics::Reason,
+        telemetry::metrics::Reason,
     },
     types::{
         Answer, DetachError, ExtendError, LockParams, NodeFailure, NodeReports, Outcome, OwnerId,

@@ -17,7 +17,7 @@ use super::{
     pool::{PING_INTERVAL, REQUEST_TIMEOUT},
 };
 use crate::{
-    backend::outage_log::WARN_AFTER,
+    backend::telemetry::outage_log::WARN_AFTER,
     runtime::{Backoff, RandomSource, due_after},
     types::{NodeFailure, OwnerId},
 };

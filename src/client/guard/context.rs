@@ -6,7 +6,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::held_locks::HeldLocks;
 use crate::{
-    backend::{loss_log::LossLog, metrics::Labels},
+    backend::telemetry::{loss_log::LossLog, metrics::Labels},
     types::{Defaults, LockOptions, LockParams, OptionsError},
 };
 

@@ -11,7 +11,7 @@ use foldhash::HashMap;
 
 use super::enclosing;
 use crate::{
-    backend::{interface::Lease, metrics::Reason},
+    backend::{interface::Lease, telemetry::metrics::Reason},
     runtime::{Mutex, MutexGuard},
 };
 

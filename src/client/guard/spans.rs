@@ -3,7 +3,7 @@
 use tracing::{Level, Span, field::Empty, level_filters::LevelFilter};
 
 use crate::{
-    backend::{loss::LossSignal, metrics::Reason},
+    backend::{loss::LossSignal, telemetry::metrics::Reason},
     types::{AcquireError, FencingToken, LockParams},
 };
 

@@ -2,8 +2,8 @@
 
 use crate::{
     backend::{
-        node_outages::{NodeOutages, Tolerance},
         status::{Cause, NodeState},
+        telemetry::node_outages::{NodeOutages, Tolerance},
     },
     client::locker::Locker,
 };

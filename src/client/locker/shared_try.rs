@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Locker, check_runtime};
 use crate::{
-    backend::metrics::Waiting,
+    backend::telemetry::metrics::Waiting,
     client::guard::enclosing,
     runtime::{Moment, Mutex, watch},
     types::{AcquireError, Key},

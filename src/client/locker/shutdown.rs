@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use super::Locker;
 use crate::{
-    backend::{interface::Lease, metrics::Reason},
+    backend::{interface::Lease, telemetry::metrics::Reason},
     runtime::{boxed_sync, is_in_runtime},
     types::Drained,
 };

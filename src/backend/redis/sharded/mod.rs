@@ -28,8 +28,8 @@ use crate::{
             RecordKind, States, Unanswered,
         },
         limits::{headroom::Headroom, slot_turns::SlotTurns},
-        outage_log::OutageLog,
         status::StatusReceiver,
+        telemetry::outage_log::OutageLog,
     },
     runtime::Environment,
     types::{

@@ -16,7 +16,7 @@ use crate::output::{
 fn own_events(level: Level, reports_nodes: bool) -> Targets {
     let own = Targets::new().with_target("quorumlock", level);
     if reports_nodes {
-        return own.with_target("quorumlock::backend::node_outages", LevelFilter::OFF);
+        return own.with_target("quorumlock::backend::telemetry::node_outages", LevelFilter::OFF);
     }
     own
 }

@@ -35,12 +35,11 @@ use crate::{
     backend::{
         limits::throttle::Slot,
         loss::{Expiring, LossSignal},
-        loss_log::Terms,
-        metrics::Reason,
         redis::{
             driver::{ReleaseKind, ReplyTo},
             safety::{Reply, tally::Ownership},
         },
+        telemetry::{loss_log::Terms, metrics::Reason},
     },
     runtime::{Moment, Mutex, MutexGuard},
     types::{

@@ -6,8 +6,11 @@ use std::{collections::BTreeSet, time::Duration};
 
 use tokio::time::{Instant, timeout_at};
 
-use super::status::{NodeEvents, NodeState, NodeStatus, StatusReceiver};
-use crate::{runtime::Spawner, types::quorum};
+use crate::{
+    backend::status::{NodeEvents, NodeState, NodeStatus, StatusReceiver},
+    runtime::Spawner,
+    types::quorum,
+};
 
 /// Any shorter fault is routine.
 const BRIEF_FAULT: Duration = super::outage_log::WARN_AFTER;

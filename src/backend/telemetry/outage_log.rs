@@ -6,11 +6,11 @@ use std::{fmt::Display, mem, time::Duration};
 
 use tokio::time::Instant;
 
-use super::{
-    limits::headroom,
-    status::{NodeState, StatusReceiver},
-};
 use crate::{
+    backend::{
+        limits::headroom,
+        status::{NodeState, StatusReceiver},
+    },
     runtime::Mutex,
     types::{AcquireError, ErrorCode, NodeFailure, NodeOutcome, NodeReport, blocking, quorum},
 };

@@ -9,13 +9,13 @@ use std::{
 ///
 /// A client with the smaller value keeps running, because a refusal would let one stray program stop all others.
 #[derive(Debug, Default)]
-pub(super) struct MaxTtlWarning {
+pub(in crate::backend) struct MaxTtlWarning {
     is_logged: AtomicBool,
 }
 
 impl MaxTtlWarning {
     /// Compares the TTL that the servers have `recorded` with the one that this client records.
-    pub(super) fn check(&self, recorded: Duration, own: Duration) {
+    pub(in crate::backend) fn check(&self, recorded: Duration, own: Duration) {
         if recorded > own && !self.is_logged.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 "another program has recorded a max_ttl of {recorded:?}, which exceeds this program's; set the \

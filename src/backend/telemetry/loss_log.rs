@@ -4,12 +4,12 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use super::{
-    heartbeat::Heartbeat,
-    metrics::Reason,
-    status::{NodeState, StatusReceiver, describe_nodes},
-};
+use super::metrics::Reason;
 use crate::{
+    backend::{
+        heartbeat::Heartbeat,
+        status::{NodeState, StatusReceiver, describe_nodes},
+    },
     runtime::{Clock, Moment, Mutex},
     types::LockParams,
 };
@@ -22,7 +22,7 @@ const SHORT_TTL: Duration = Duration::from_secs(1);
 /// The settings of a lock that can explain its expiry.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Terms {
-    pub(super) granted: Moment,
+    pub(in crate::backend) granted: Moment,
     ttl: Duration,
     /// When `max_hold` is reached.
     hold_until: Moment,
@@ -39,15 +39,15 @@ impl Terms {
 
 /// A lost lock, as its guard knew it.
 pub(crate) struct Loss {
-    pub(super) lock: Box<str>,
+    pub(in crate::backend) lock: Box<str>,
     /// The event's message, which names the effect on the holder.
-    pub(super) effect: &'static str,
-    pub(super) reason: Reason,
-    pub(super) terms: Terms,
+    pub(in crate::backend) effect: &'static str,
+    pub(in crate::backend) reason: Reason,
+    pub(in crate::backend) terms: Terms,
     /// Whether the holder has let the lock expire.
-    pub(super) is_planned: bool,
+    pub(in crate::backend) is_planned: bool,
     /// Why the latest renewal failed, if it did.
-    pub(super) failure: Option<Box<str>>,
+    pub(in crate::backend) failure: Option<Box<str>>,
 }
 
 enum Cause<'a> {
@@ -155,13 +155,13 @@ impl LossLog {
     }
 
     /// Whether the lock has ended only because it has no renewal.
-    pub(super) fn is_unrenewed_expiry(&self, reason: Reason, terms: &Terms) -> bool {
+    pub(in crate::backend) fn is_unrenewed_expiry(&self, reason: Reason, terms: &Terms) -> bool {
         matches!(reason, Reason::Expired)
             && !terms.is_renewed
             && self.clock.now() < terms.hold_until
     }
 
-    pub(super) fn report(&self, loss: &Loss) {
+    pub(in crate::backend) fn report(&self, loss: &Loss) {
         let lock = &*loss.lock;
         if loss.is_planned {
             tracing::debug!(lock, "lock expired");

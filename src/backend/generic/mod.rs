@@ -1,4 +1,5 @@
-//! Locks on any [`Store`](super::store::Store).
+//! The backend that runs the lock protocol on any [`Store`](super::store::Store), which only keeps
+//! entries. Its validity and renewal come from [`leased`](super::leased).
 //!
 //! 1. An acquisition reads the lock and its wait queue. If the lock is free or has expired, and it
 //!    is this waiter's [`turn`], it writes its owner ID at the version that it read ([`attempt`]).

@@ -1,4 +1,5 @@
-//! The parts shared by etcd, PostgreSQL and stores, where a single reply grants or renews a lease.
+//! Validity, renewal and health for the backends in which a single reply grants or renews a lease: etcd,
+//! PostgreSQL and [`generic`](super::generic). It is no backend itself, and sends no requests.
 
 pub(super) mod timer;
 pub(super) mod renewal;

@@ -1,7 +1,8 @@
-//! Locks in memory, on SQLite and MySQL, and on any store with compare-and-swap.
+//! The [`Store`] trait for storage with compare-and-swap, and the stores for memory, SQLite and MySQL.
 //!
 #![doc = include_str!("writing.md")]
 
+// A store only keeps versioned entries. The lock protocol on top of it is in `generic`.
 mod entry;
 mod error;
 mod change_signal;

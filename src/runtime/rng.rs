@@ -3,10 +3,9 @@
 #[cfg(feature = "sim")]
 use std::sync::Arc;
 
+#[cfg(feature = "sim")]
 use parking_lot::Mutex;
 use uuid::Uuid;
-
-#[cfg(feature = "sim")]
 
 /// A system or seeded random number generator.
 #[derive(Clone, Debug, Default)]

@@ -25,7 +25,7 @@ pub(super) enum Request {
     Call { operation: Operation, marker_id: ExpectedMarker, is_mirrored: bool },
     Batch { operations: Vec<Operation>, marker_id: ExpectedMarker, is_mirrored: bool },
     Inspect { keys: FleetKeys, scope: InspectionScope },
-    Mark { keys: FleetKeys, observed: Option<String>, marker: Marker },
+    Mark { keys: FleetKeys, observed: Option<String>, marker: Box<Marker> },
     Holder { key: Key, mirror: Option<Key> },
     ReadKeys { read: KeyRead, mirror: Option<Key> },
     Close,
@@ -49,7 +49,6 @@ pub(super) enum Reply {
 pub(super) type Holder = Option<(String, Duration)>;
 
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "deliveries are few and short-lived")]
 pub(super) enum Delivery {
     ToServer {
         connection: u64,

@@ -234,8 +234,7 @@ fn parse_syntax(kind: Kind, rest: &str) -> Result<Url, String> {
         return Err(format!(
             "`#insecure` is not supported; to accept any certificate, remove it and use {}",
             Remedy::SkipVerificationOption
-        )
-        .into());
+        ));
     }
     // An unencoded `/`, `?` or `#` in a password ends the authority early, leaving `@` in the tail.
     let has_stray_at = tail.contains('@') && !is_socket;

@@ -11,12 +11,11 @@
     reason = "the program only names futures, and discards their results"
 )]
 
-use std::{future::pending, hint::black_box, ops::ControlFlow, time::Duration};
+use std::{future::pending, hint::black_box, time::Duration};
 
-use fred::clients::Client;
 use quorumlock::{
-    AllGuard, Election, FencedGuard, FencingToken, LockGuard, LockOptions, Locker, NodeEvents,
-    Partitions, RunError,
+    AllGuard, Election, FencedGuard, FencingToken, LockGuard, Locker, NodeEvents, Partitions,
+    RunError,
     conformance::{self, Suite},
     etcd::Etcd,
     fenced::{self, redis::Fence},
@@ -70,7 +69,7 @@ async fn level_9() {
     let locker: &Locker = any();
     let election: &Election = any();
     let fence: &Fence = any();
-    let redis: &Client = any();
+    let redis: &quorumlock::FenceConnection = any();
 
     // Connections and fleets.
     await_each! {
@@ -95,7 +94,7 @@ async fn level_9() {
         locker.acquire_all([NAME]),
         locker.try_acquire_all([NAME]),
         locker.acquire_all_fenced([NAME]),
-        locker.run_all([NAME], async |_| Ok::<_, quorumlock::RunError>(work().await)),
+        locker.run_all([NAME], async |_| Ok::<_, RunError>(work().await)),
         locker.permit(NAME, 2),
         locker.try_permit(NAME, 2),
         locker.read(NAME),
@@ -165,7 +164,6 @@ async fn level_9() {
 
     // Fencing.
     await_each! {
-        fence.claim(any::<&quorumlock::FenceConnection>(), TOKEN),
         fence.claim(redis, TOKEN),
         fence.get(redis, NAME, TOKEN),
         fence.hget(redis, NAME, NAME, TOKEN),

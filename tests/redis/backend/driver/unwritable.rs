@@ -38,8 +38,8 @@ fn fail_snapshot(server: &Server) {
     });
 }
 
-fn builder(url: String) -> LockerBuilder {
-    Locker::builder().new_fleet().ttl(TTL).max_ttl(TTL * 2).urls(&url)
+fn builder(url: impl AsRef<str>) -> LockerBuilder {
+    Locker::builder().new_fleet().ttl(TTL).max_ttl(TTL * 2).urls(url.as_ref())
 }
 
 fn is_unwritable(locker: &Locker, cause: &str) -> bool {

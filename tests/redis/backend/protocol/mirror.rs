@@ -24,8 +24,8 @@ fn cache(megabytes: u64) -> Server {
     ])
 }
 
-fn builder(url: String) -> LockerBuilder {
-    Locker::builder().new_fleet().urls(&url).node_timeout(Duration::from_secs(2))
+fn builder(url: impl AsRef<str>) -> LockerBuilder {
+    Locker::builder().new_fleet().urls(url.as_ref()).node_timeout(Duration::from_secs(2))
 }
 
 /// Evicts every key with a TTL, and leaves the server out of memory.

@@ -277,7 +277,6 @@ impl Session {
             findings.push(text(&row, 1).to_owned());
         }
         diagnosis.problems.extend(survey.problem());
-        diagnosis.warnings.extend(survey.warning());
         self.add_activity_findings(diagnosis, trusts_durability).await?;
 
         // Fail only now, so that a role that cannot read the schema still gets the findings above.

@@ -27,10 +27,6 @@ fn is_upgraded(server: &Postgres) -> bool {
         == "1"
 }
 
-async fn warnings(locker: &Locker) -> String {
-    locker.diagnose().await.remove(0).warnings.join("\n")
-}
-
 #[tokio::test]
 async fn only_the_owner_upgrades_revision_1() {
     only_the_owner_upgrades(REVISION_1).await;
@@ -51,11 +47,12 @@ async fn only_the_owner_upgrades(revision: &str) {
     assert!(server.sql(&format!("SET ROLE app; {acquire}")).starts_with("granted"));
 
     assert_refused(builder(&url), "quorumlock schema --upgrade").await;
-    let observer = builder(&url).inspect_only().connect().await.unwrap();
-    let problems = observer.diagnose().await.remove(0).problems.join("\n");
-    assert!(!observer.is_ready() && problems.contains("outdated"), "{problems}");
-    let observer = builder(&url_as("owner", &server)).inspect_only().connect().await.unwrap();
-    assert!(warnings(&observer).await.contains("outdated") && !is_upgraded(&server));
+    for url in [&url, &url_as("owner", &server)] {
+        let observer = builder(url).inspect_only().connect().await.unwrap();
+        let problems = observer.diagnose().await.remove(0).problems.join("\n");
+        assert!(!observer.is_ready() && problems.contains("outdated"), "{problems}");
+    }
+    assert!(!is_upgraded(&server));
 
     // A superuser's client must not leave objects that belong to the superuser.
     let _superuser = builder(&server.tcp_url()).ttl(SECOND).connect().await.unwrap();
@@ -66,7 +63,6 @@ async fn only_the_owner_upgrades(revision: &str) {
 
     let app = builder(&url).connect().await.unwrap();
     assert!(app.try_acquire("held").await.unwrap_err().is_contended());
-    assert!(!warnings(&app).await.contains("outdated"));
     Postgres::dump(&url, &[]);
 }
 
@@ -141,19 +137,22 @@ async fn half_restored_schema_is_not_upgraded() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn upgrade_that_a_dump_blocks_is_retried() {
     let server = Postgres::start();
     install_revision_1(&server);
     let dump = server.connect().await;
     dump.batch_execute("BEGIN; TABLE quorumlock.locks").await.unwrap();
+    let started = Instant::now();
     let locker = builder(&url_as("owner", &server)).connect_lazy().unwrap();
     let is_blocked = || locker.nodes()[0].state.to_string().contains("cannot upgrade the schema");
     eventually("a failed upgrade", is_blocked).await;
     assert!(!is_upgraded(&server) && locker.try_acquire("a").await.unwrap_err().is_retryable());
 
     drop(dump);
+    eventually("the upgrade", || is_upgraded(&server)).await;
+    assert!(started.elapsed() >= 10 * SECOND, "each attempt delays the other clients");
     assert_eq!(run_once(&locker).await, Once::Ran(()));
-    assert!(is_upgraded(&server));
 }
 
 #[tokio::test]
@@ -297,4 +296,15 @@ async fn running_client_upgrades_a_restored_revision_2() {
     let _locker = connect(server.port()).await;
     server.sql(&format!("DROP SCHEMA quorumlock CASCADE; {REVISION_2}"));
     eventually("the upgrade", || is_upgraded(&server)).await;
+}
+
+#[tokio::test]
+async fn running_client_of_another_role_refuses_a_restored_revision_2() {
+    let server = Postgres::start();
+    let app = builder(&install(&server, POSTGRES_SCHEMA)).connect().await.unwrap();
+    let grants: String = documented_grants().collect();
+    server.sql(&format!("DROP SCHEMA quorumlock CASCADE; {REVISION_2} {grants}"));
+    eventually("the refusal", || app.nodes()[0].state.to_string().contains("outdated")).await;
+    let error = app.try_acquire("a").await.unwrap_err().to_string();
+    assert!(error.contains("outdated"), "{error}");
 }

@@ -152,6 +152,21 @@ async fn waiter_requeues_after_its_key_is_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn forced_release_succeeds_although_its_first_reply_is_lost() {
+    let etcds = Etcds::start(1);
+    let mut client = observer(&etcds).await;
+    let proxy = Proxy::start(etcds.port(0));
+    let urls = [format!("http://{}", proxy.addr()), etcds.urls().remove(0)];
+    let locker = open(urls).await.unwrap();
+    client.put("quorumlock/lock/r/1", "", None).await.unwrap();
+    let holder = locker.holder("r").await.unwrap().unwrap();
+
+    proxy.drop_replies();
+    assert_eq!(locker.force_release("r", &holder).await.unwrap().done(), 1);
+    assert_eq!(keys(&mut client).await, [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn retried_acquire_locks_once_and_its_lease_is_not_reused() {
     let etcds = Etcds::start(1);
     let mut client = observer(&etcds).await;

@@ -37,7 +37,7 @@ async fn force_release_revokes_the_lease_unless_it_was_reused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn forced_release_ends_the_lease_of_an_older_client() {
+async fn forced_release_ends_the_lease_of_its_holder() {
     let etcds = Etcds::start(1);
     let (locker, mut client) = (connect(&etcds).await, observer(&etcds).await);
     let lease = client.lease_grant(600, None).await.unwrap().id();

@@ -43,6 +43,8 @@ fn all_types_can_be_shared_between_threads() {
 fn client_and_guards_are_unwind_safe() {
     fn check<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
     check::<(Locker, LockerBuilder, LockGuard, FencedGuard, AllGuard)>();
+    check::<(Election, quorumlock::store::MemoryStore)>();
+    check::<(quorumlock::sim::SimCluster, quorumlock::sim::SimClient)>();
 }
 
 #[test]

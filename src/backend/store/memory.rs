@@ -1,6 +1,12 @@
 //! A store in the memory of this process.
 
-use std::{collections::BTreeMap, fmt, ops::Bound, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    ops::Bound,
+    panic::{RefUnwindSafe, UnwindSafe},
+    sync::Arc,
+};
 
 use super::{
     change_signal::ChangeSignal,
@@ -53,6 +59,10 @@ use crate::{
 /// ```
 #[derive(Clone, Default)]
 pub struct MemoryStore(Arc<Mutex<State>>);
+
+// No code of the caller runs while the state is locked.
+impl UnwindSafe for MemoryStore {}
+impl RefUnwindSafe for MemoryStore {}
 
 #[derive(Default)]
 struct State {

@@ -247,7 +247,10 @@ impl Locker {
 }
 
 /// Turns a refusal that the client's own load may have caused into `NoQuorum`.
-fn as_overload(refusal: AcquireError) -> AcquireError {
+fn as_overload(mut refusal: AcquireError) -> AcquireError {
+    if let AcquireError::Contended(attempt) = &mut refusal {
+        attempt.nodes.explanation.cause = Cause::Crowd;
+    }
     as_no_quorum(refusal, OWN_LOAD, |outcome| {
         *outcome == NodeOutcome::Failed(NodeFailure::NotAsked)
     })

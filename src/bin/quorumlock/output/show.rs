@@ -67,8 +67,10 @@ fn write_table(
         lines.push((cells.collect(), has_colours && cannot_vote));
     }
 
-    let is_wide =
-        |cells: &[String]| cells.iter().any(|cell| cell.chars().count() > MAX_COLUMN_WIDTH);
+    // The last cell is never padded.
+    let is_wide = |cells: &[String]| {
+        cells.iter().rev().skip(1).any(|cell| cell.chars().count() > MAX_COLUMN_WIDTH)
+    };
     let mut aligned = TabWriter::new(Vec::new()).minwidth(0);
     for (cells, _) in lines.iter().filter(|(cells, _)| !is_wide(cells)) {
         writeln!(aligned, "{}", cells.join("\t"))?;
@@ -166,6 +168,14 @@ mod tests {
         let mut output = Vec::new();
         write_table(&mut output, rows, columns, has_colours).unwrap();
         String::from_utf8(output).unwrap()
+    }
+
+    #[test]
+    fn long_last_cell_is_aligned() {
+        let state = "x".repeat(200);
+        let rows = [json!({ "node": "redis-1:6379", "state": state })];
+        let expected = format!("NODE          STATE\nredis-1:6379  {state}\n");
+        assert_eq!(table(&rows, &["node", "state"], false), expected);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::{
     },
     types::{
         AcquireError, FailedAttempt, NodeOutcome, NodeReport, NodeReports, Record,
-        record::superseded,
+        explanation::Cause, record::superseded,
     },
 };
 
@@ -195,7 +195,8 @@ impl Locker {
             Some(NodeReport { node: status.node, outcome })
         });
         let quorum = self.backend.quorum_size();
-        let nodes = NodeReports::new(reports.collect());
+        let mut nodes = NodeReports::new(reports.collect());
+        nodes.explanation.cause = Cause::Quarantine;
         let attempt = FailedAttempt { quorum, nodes, attempts: 1, waited: Duration::ZERO };
         Err(AcquireError::NoQuorum(attempt))
     }

@@ -224,7 +224,7 @@ async fn server_before_1_25_is_refused() {
         match store.probe(&Probe::default()).await {
             Ok(_) => assert!(is_supported, "{version}"),
             Err(StoreError::Rejected(why)) => {
-                assert!(!is_supported && why.to_string().contains("1.25"))
+                assert!(!is_supported && why.to_string().contains("1.25"));
             }
             Err(error) => panic!("{version}: {error}"),
         }

@@ -133,7 +133,7 @@ impl<'a> Workload<'a> {
                 .nodes()
                 .iter()
                 .all(|node| matches!(node.state, NodeState::Quarantined { .. }));
-            self.new_client_failed(&error.to_string(), is_quarantined);
+            self.new_client_failed(&error.to_string_without_name(), is_quarantined);
             sleep(self.pace.poll).await;
         }
         // The client can lock, which ends any outage that `new_client_failed` has recorded.
@@ -179,7 +179,7 @@ impl<'a> Workload<'a> {
             let result = locker.try_acquire_fenced(&name).await;
 
             let call = sent..self.observer.now();
-            let error = result.as_ref().err().map(ToString::to_string);
+            let error = result.as_ref().err().map(AcquireError::to_string_without_name);
             self.observer.seen.borrow_mut().probes.record(client, call, error, self.pace.poll);
             if let Err(error) = self.hold(result, Duration::ZERO, self.pace.poll).await {
                 return error;

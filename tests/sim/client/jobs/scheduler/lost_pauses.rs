@@ -121,7 +121,7 @@ async fn quarantine_is_named_by_the_status_and_does_not_prevent_a_pause() {
     job.crash();
     job.until(96).await;
     for error in [operator.jobs().await.unwrap_err(), operator.job("job").await.unwrap_err()] {
-        assert!(error.is_no_quorum() && error.to_string().contains("quarantined"), "{error}");
+        assert!(error.is_no_quorum() && error.to_string().contains("wait_until_ready"), "{error}");
     }
     assert_eq!(operator.pause_job("job").await, Ok(true));
     assert_eq!(job.starts_by(120).await, []);

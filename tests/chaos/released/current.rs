@@ -2,3 +2,7 @@
 
 // `build` exports this function.
 pub(super) use crate::released::conformance::chaos::is_lost;
+
+pub(super) fn describe(error: &crate::AcquireError) -> String {
+    error.to_string()
+}

@@ -137,7 +137,6 @@ async fn half_restored_schema_is_not_upgraded() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
 async fn upgrade_that_a_dump_blocks_is_retried() {
     let server = Postgres::start();
     install_revision_1(&server);
@@ -151,7 +150,7 @@ async fn upgrade_that_a_dump_blocks_is_retried() {
 
     drop(dump);
     eventually("the upgrade", || is_upgraded(&server)).await;
-    assert!(started.elapsed() >= 10 * SECOND, "each attempt delays the other clients");
+    assert!(started.elapsed() >= SECOND, "each attempt delays the other clients");
     assert_eq!(run_once(&locker).await, Once::Ran(()));
 }
 

@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     super::{
+        current,
         history::{Call, Entry, Event, Id, Micros, Outcome},
         plan::Plan,
     },
@@ -163,7 +164,7 @@ impl From<AcquireError> for Outcome {
         if error.is_contended() {
             Self::Contended
         } else if error.is_retryable() {
-            Self::Unavailable(error.to_string())
+            Self::Unavailable(current::describe(&error))
         } else {
             Self::Rejected(error.to_string())
         }

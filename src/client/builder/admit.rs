@@ -34,7 +34,7 @@ impl LockerBuilder {
     /// # Examples
     ///
     /// ```no_run
-    /// # async fn example() -> Result<(), quorumlock::AdmitError> {
+    /// # async fn example() -> Result<(), quorumlock::internal::AdmitError> {
     /// use quorumlock::Locker;
     ///
     /// Locker::builder().urls("redis://a").prepare_admit().await?.apply().await?;

@@ -30,7 +30,7 @@ impl LockerBuilder {
     /// # Examples
     ///
     /// ```no_run
-    /// # async fn example() -> Result<(), quorumlock::ResetError> {
+    /// # async fn example() -> Result<(), quorumlock::internal::ResetError> {
     /// use quorumlock::Locker;
     ///
     /// let old = Locker::builder().urls("redis://a");

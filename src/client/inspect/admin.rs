@@ -161,8 +161,8 @@ impl Locker {
     /// repeat the call if necessary. The same applies if a node loses its data before the holder has
     /// noticed. If a node stops responding in that time, the holder may only notice at its expiry.
     ///
-    /// On Redis, the call opens a new connection to each node. On etcd, it revokes the holder's
-    /// lease.
+    /// On Redis, the call opens a new connection to each node. On etcd, it deletes the holder's key,
+    /// and then revokes its lease. If the reply to the deletion is lost, the lease expires instead.
     ///
     /// A Redis key whose TTL was removed with `PERSIST` remains until it is released or deleted.
     ///

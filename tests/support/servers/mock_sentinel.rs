@@ -45,8 +45,12 @@ impl MockSentinels {
                 for stream in listener.incoming().flatten() {
                     let (sentinel, others) = (Arc::clone(&sentinel), others.clone());
                     thread::spawn(move || {
-                        sentinel.connections.fetch_add(1, Ordering::SeqCst);
-                        serve(stream, index, &sentinel, &others);
+                        let open = sentinel.connections.fetch_add(1, Ordering::SeqCst);
+                        if open > 0 && sentinel.stalls_handshakes.load(Ordering::SeqCst) {
+                            io::copy(&mut &stream, &mut io::sink()).ok();
+                        } else {
+                            serve(stream, index, &sentinel, &others);
+                        }
                         sentinel.connections.fetch_sub(1, Ordering::SeqCst);
                     });
                 }
@@ -86,8 +90,8 @@ impl MockSentinels {
         self.all.iter().for_each(|sentinel| sentinel.delay.store(ms, Ordering::SeqCst));
     }
 
-    /// Leaves the handshakes of all later connections unanswered.
-    pub fn stall_handshakes(&self) {
+    /// Leaves a handshake unanswered if the sentinel already has a connection.
+    pub fn stall_further_handshakes(&self) {
         for sentinel in &self.all {
             sentinel.stalls_handshakes.store(true, Ordering::SeqCst);
         }
@@ -124,9 +128,6 @@ fn serve(
     sentinel: &MockSentinel,
     others: &str,
 ) -> Option<io::Error> {
-    if sentinel.stalls_handshakes.load(Ordering::SeqCst) {
-        return io::copy(&mut stream, &mut io::sink()).err();
-    }
     // The client begins with an inline command, which `Conn` cannot parse.
     stream.read_exact(&mut [0; b"HELLO 3\r\n".len()]).ok()?;
     stream.write_all(b"%0\r\n").ok()?;

@@ -93,22 +93,19 @@ async fn slow_sentinel_replaces_an_unresponsive_one() {
 async fn overlapping_rounds_need_no_new_connection() {
     let master = Server::start();
     let sentinels = MockSentinels::start(master.port());
+    sentinels.stall_further_handshakes();
     let locker = builder(10 * TTL).urls(&sentinels.url()).new_fleet().connect().await.unwrap();
-    let mut guard = locker.acquire("r").await.unwrap();
-    sentinels.stall_handshakes();
-    sentinels.delay(QUERY_TIMEOUT / 20);
+    let voting_since = locker.nodes()[0].since;
+    sentinels.delay(QUERY_TIMEOUT / 10);
 
-    // The rounds of the renewals overlap with those of the acquisitions.
-    let extend = async {
-        for _ in 0..10 {
-            guard.extend(10 * TTL).await.unwrap();
-        }
+    // The second round starts while the first uses the connections of a majority.
+    let asked = sentinels.asked();
+    let second = async {
+        eventually_async("the first round", LIMIT, || sentinels.asked_more_than(&asked) >= 2).await;
+        locker.try_acquire("second").await
     };
-    let acquire = futures::future::join_all((0..10_u32).map(async |index| {
-        sleep(QUERY_TIMEOUT / 50 * index).await;
-        locker.try_acquire(&index.to_string()).await.unwrap()
-    }));
-    tokio::join!(extend, acquire);
+    let _guards = tokio::try_join!(locker.try_acquire("first"), second).unwrap();
+    assert_eq!(locker.nodes()[0].since, voting_since, "the master was not confirmed");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -107,6 +107,21 @@ impl Seen {
         Self { p50, p99, rate, client_cpu, failed, good }
     }
 
+    /// Combines processes that ran at the same time. The quantiles become the means of theirs.
+    pub fn combined(all: &[Self]) -> Self {
+        let sum = |figure: fn(&Self) -> f64| all.iter().map(figure).sum::<f64>();
+        let count = all.len() as f64;
+        let good = sum(|seen| seen.good);
+        Self {
+            p50: sum(|seen| seen.p50) / count,
+            p99: sum(|seen| seen.p99) / count,
+            rate: sum(|seen| seen.rate),
+            client_cpu: sum(|seen| seen.client_cpu * seen.good) / good,
+            failed: sum(|seen| seen.failed) / count,
+            good,
+        }
+    }
+
     /// Records these statistics and the servers' CPU time.
     pub fn note(
         &self,

@@ -16,6 +16,7 @@ pub const TASKS: [usize; 3] = [1, 64, 640];
 pub const UNEVEN: &str = "3 nodes at 1, 2 and 4 ms, 1 task";
 
 const CONTENDERS: usize = 10;
+const PROCESSES: usize = 50;
 const KINDS: [Kind; 6] =
     [Kind::Ours, Kind::Previous, Kind::Dropped, Kind::Acquire, Kind::Rslock, Kind::Counted];
 const CONTENDING_KINDS: [Kind; 2] = [Kind::Ours, Kind::Rslock];
@@ -32,11 +33,21 @@ pub fn run(plan: Plan, data: &mut Dataset) {
     // Each round covers all settings, because the report also compares them with each other.
     for (round, order) in rounds(plan, &KINDS).enumerate() {
         for network in &networks {
+            let nodes = network.fleet.len();
             for tasks in plan.settings(&TASKS).iter().copied() {
-                pairs(plan, data, &setting(network.fleet.len(), tasks), network, tasks, &order);
+                let load = Load { tasks, ..Load::one_task(nodes) };
+                pairs(plan, data, &setting(nodes, tasks), network, load, &order);
+            }
+
+            // The usual shape in production.
+            if nodes <= 3 {
+                let row =
+                    format!("{}, {PROCESSES} processes with 1 task each", count(nodes, "node"));
+                let load = Load { processes: PROCESSES, ..Load::one_task(nodes) };
+                pairs(plan, data, &row, network, load, &order);
             }
         }
-        pairs(plan, data, UNEVEN, &uneven, 1, &order);
+        pairs(plan, data, UNEVEN, &uneven, Load::one_task(3), &order);
 
         for network in &networks {
             let row = contended(network.fleet.len());
@@ -49,16 +60,8 @@ pub fn run(plan: Plan, data: &mut Dataset) {
     }
 }
 
-fn pairs(
-    plan: Plan,
-    data: &mut Dataset,
-    row: &str,
-    network: &Network,
-    tasks: usize,
-    kinds: &[Kind],
-) {
+fn pairs(plan: Plan, data: &mut Dataset, row: &str, network: &Network, load: Load, kinds: &[Kind]) {
     calibrate(data, row, network);
-    let load = Load { nodes: network.fleet.len(), clients: 1, tasks };
     compare(plan, data, (NAME, row), &network.fleet, &network.urls(), load, kinds);
 }
 

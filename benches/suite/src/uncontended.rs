@@ -15,32 +15,33 @@ use crate::{
 
 pub const NAME: &str = "uncontended";
 
-/// The clients share one process, and the tasks are spread evenly over them.
+/// Each process has that many clients, and spreads that many tasks evenly over them.
 #[derive(Clone, Copy)]
 pub struct Load {
     pub nodes: usize,
+    pub processes: usize,
     pub clients: usize,
     pub tasks: usize,
 }
 
 pub const LOADS: [Load; 7] = [
-    Load { nodes: 1, clients: 1, tasks: 64 },
-    Load { nodes: 1, clients: 1, tasks: 640 },
-    Load { nodes: 1, clients: 50, tasks: 50 },
-    Load { nodes: 3, clients: 1, tasks: 64 },
-    Load { nodes: 3, clients: 4, tasks: 64 },
-    Load { nodes: 3, clients: 4, tasks: 640 },
-    Load { nodes: 3, clients: 50, tasks: 50 },
+    Load { nodes: 1, processes: 1, clients: 1, tasks: 64 },
+    Load { nodes: 1, processes: 1, clients: 1, tasks: 640 },
+    Load { nodes: 1, processes: 1, clients: 50, tasks: 50 },
+    Load { nodes: 3, processes: 1, clients: 1, tasks: 64 },
+    Load { nodes: 3, processes: 1, clients: 4, tasks: 64 },
+    Load { nodes: 3, processes: 1, clients: 4, tasks: 640 },
+    Load { nodes: 3, processes: 1, clients: 50, tasks: 50 },
 ];
 pub const KINDS: [Kind; 4] = [Kind::Ours, Kind::Previous, Kind::Acquire, Kind::Rslock];
 
 impl Load {
     pub const fn one_task(nodes: usize) -> Self {
-        Self { nodes, clients: 1, tasks: 1 }
+        Self { nodes, processes: 1, clients: 1, tasks: 1 }
     }
 
     pub fn setting(self) -> String {
-        let Self { nodes, clients, tasks } = self;
+        let Self { nodes, clients, tasks, .. } = self;
         [count(nodes, "node"), count(clients, "client"), count(tasks, "task")].join(", ")
     }
 }
@@ -72,7 +73,7 @@ pub fn rounds(plan: Plan, kinds: &[Kind]) -> impl Iterator<Item = Vec<Kind>> {
     (0..rounds).map(|round| in_turn(kinds, round).collect())
 }
 
-/// Measures each implementation once, in its own process.
+/// Measures each implementation once, in its own processes.
 pub fn compare(
     plan: Plan,
     data: &mut Dataset,
@@ -83,7 +84,7 @@ pub fn compare(
     kinds: &[Kind],
 ) {
     // The warm-up opens connections, loads scripts and grows buffers.
-    let (warm_up, time) = match (plan, load.tasks) {
+    let (warm_up, time) = match (plan, load.processes * load.tasks) {
         (Plan::Smoke, _) => ("50", "50"),
         (_, 1) => ("50", "250"),
         _ => ("150", "500"),
@@ -96,14 +97,20 @@ pub fn compare(
             // Expiring the previous subject's keys would otherwise count against this one.
             fleet.iter().for_each(|server| server.ok(&["FLUSHALL"]));
             let arguments = ["pairs", subject.name(), &urls, &clients, &tasks, warm_up, time];
-            let mut child = Running::start_program(program.clone(), &arguments);
-            child.ready();
+            let start = |_| Running::start_program(program.clone(), &arguments);
+            let mut children: Vec<_> = (0..load.processes).map(start).collect();
+            children.iter_mut().for_each(Running::ready);
+
             let before = cpu::of(&pids);
-            child.go();
-            let seen = Seen::read(&child.line());
-            seen.note(data, scenario, setting, kind, cpu::of(&pids).saturating_sub(before));
-            // Wait for the child to release its resources.
-            child.rest();
+            children.iter_mut().for_each(Running::go);
+            let seen: Vec<_> = children.iter_mut().map(|child| Seen::read(&child.line())).collect();
+            let server_cpu = cpu::of(&pids).saturating_sub(before);
+            Seen::combined(&seen).note(data, scenario, setting, kind, server_cpu);
+
+            // Wait for the children to release their resources.
+            for child in children {
+                child.rest();
+            }
         });
     }
 }

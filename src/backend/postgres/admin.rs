@@ -78,7 +78,7 @@ impl Session {
         let mut by_queue = BTreeMap::<u64, Vec<HolderLookup<'_>>>::new();
         for (name, holder) in names.iter().zip(&mut holders) {
             let lock = self.key(RecordKind::Lock, name);
-            let queue = queue_index(Some(&lock));
+            let queue = queue_index(&lock);
             by_queue.entry(queue).or_default().push(HolderLookup { lock, holder });
         }
 

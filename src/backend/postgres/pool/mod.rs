@@ -21,7 +21,7 @@ use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     str::FromStr,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -70,8 +70,8 @@ pub(super) const MAX_RENEWAL_BATCH: usize = 512;
 pub(super) struct Call {
     sql: Arc<str>,
     lock: Option<Bytea>,
-    /// The general connection to use, unless the call is reserved.
-    queue: u64,
+    /// The [`queue_index`] of the lock whose connection to use. Other calls use the first one.
+    queue: Option<u64>,
     can_batch: bool,
     is_reserved: bool,
     /// Whether the client works without the privileges for this call.
@@ -90,7 +90,7 @@ impl Call {
         Self {
             sql: sql.into(),
             lock: None,
-            queue: queue_index(None),
+            queue: None,
             can_batch: false,
             is_reserved: false,
             is_optional: false,
@@ -112,7 +112,7 @@ impl Call {
 
     /// Uses the connection that serves `lock`, without sharing the failures that concern only that lock.
     pub(super) fn beside(self, lock: &Bytea) -> Self {
-        Self { queue: queue_index(Some(lock)), ..self }
+        Self { queue: Some(queue_index(lock)), ..self }
     }
 
     /// Returns `false` if the driver or the caller has already done so.
@@ -191,6 +191,8 @@ pub(super) struct Pool {
     pub(super) terminations: Arc<Terminations>,
     reserved: Queue,
     general: [Queue; 3],
+    /// The [`queue_index`] of the client's first lock, which gets the connection that is opened early.
+    first_index: OnceLock<u64>,
 }
 
 impl Pool {
@@ -226,6 +228,7 @@ impl Pool {
             terminations,
             reserved,
             general,
+            first_index: OnceLock::new(),
         }
     }
 
@@ -240,7 +243,7 @@ impl Pool {
         share: Option<Share>,
     ) -> oneshot::Receiver<Result<Reply, NodeFailure>> {
         let [first, second, third] = &self.general;
-        let (queue, class) = match call.queue {
+        let (queue, class) = match call.queue.map_or(0, |index| self.position_of(index)) {
             _ if call.is_reserved => (&self.reserved, Class::Renewal),
             0 => (first, Class::Acquire),
             1 => (second, Class::Acquire),
@@ -251,6 +254,12 @@ impl Pool {
         let permit = Permit::take(&self.in_flight, class, usize::MAX);
         queue.requests.send(Request { call, reply_to, _counted: permit, share }).ok();
         reply
+    }
+
+    /// Returns the position in `general` of a [`queue_index`]. It never changes, as invariant 1 requires.
+    fn position_of(&self, index: u64) -> u64 {
+        let first_index = *self.first_index.get_or_init(|| index);
+        index.saturating_add(3).saturating_sub(first_index) % 3
     }
 
     /// Runs the call, and returns its reply. Retries once after a disconnection, and once unbatched
@@ -341,6 +350,6 @@ impl Pool {
 }
 
 /// Identifies the general connection that serves a lock.
-pub(super) fn queue_index(lock: Option<&Bytea>) -> u64 {
+pub(super) fn queue_index(lock: &Bytea) -> u64 {
     BuildHasherDefault::<DefaultHasher>::new().hash_one(lock) % 3
 }

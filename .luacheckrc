@@ -2,8 +2,9 @@
 std = 'lua51'
 read_globals = {'redis'}
 max_line_length = 120
+-- Functions declare their own constants and parameters, because capturing the script's would allocate them.
+ignore = {'431'}
 
--- Complete scripts end with an entry file, which decodes the arguments.
 files['scripts'] = {read_globals = {'KEYS', 'ARGV'}}
--- Function libraries are also checked alone, without KEYS and ARGV. Their callers are in the entry files.
+-- Function libraries are also checked alone, without KEYS and ARGV.
 files['libraries'] = {ignore = {'211'}}

@@ -104,7 +104,7 @@ impl Admin for SimNode {
         let all: Vec<&str> =
             keys.as_flattened().iter().chain(self.mirroring.key()).map(Key::as_str).collect();
         let read = |server: &mut Context<'_>| {
-            let lines = eval(server, READ_LOCKS, &all, &[])
+            let lines = eval(server, &READ_LOCKS, &all, &[])
                 .map_err(|message| NodeFailure::Rejected { message })?;
             Ok(lines.lines().map(parse_lock).collect())
         };
@@ -163,7 +163,7 @@ impl Admin for SimNode {
             if self.mirroring.is_denied() {
                 return Err("NOPERM the revoked lock could be evicted".to_owned());
             }
-            eval(server, REVOKE, &keys, &[expected, revoked]).map(|reply| reply == "1")
+            eval(server, &REVOKE, &keys, &[expected, revoked]).map(|reply| reply == "1")
         };
         let rejected = |message| NodeFailure::Rejected { message };
         Box::pin(ready(self.on_server(revoke).and_then(|reply| reply.map_err(rejected))))

@@ -41,19 +41,18 @@ impl Uplink {
     }
 }
 
-/// Returns the size of the lock operations, reads or lock scripts in a request. Other commands are free.
+/// Returns the size of the lock operations, reads or lock script in a request. Other commands are free.
 fn size(request: &Request) -> usize {
     let id = "0".repeat(ID_LENGTH);
-    let digests = Script::LOCK_SCRIPTS.map(|_| id.clone());
-    let encoder = Encoder { digests: &digests, channel: None, mirror_digest: None };
+    let encoder = Encoder { digest: &id, channel: None, is_mirrored: false };
 
     let arguments = match request {
         Request::Call { operation, marker_id, .. } => {
-            encoder.request(operation, marker_id).map(|(_, arguments)| arguments)
+            encoder.request(1, operation, marker_id).map(|(_, arguments)| arguments)
         }
-        Request::Batch { operations, marker_id, .. } => encoder.batched(1, operations, marker_id),
+        Request::Batch { operations, marker_id, .. } => encoder.lock_call(1, operations, marker_id),
         Request::Inspect { scope, .. } if scope.scripts => {
-            Some(Script::LOCK_SCRIPTS.map(|script| Value::from(script.text_for(&id))).into())
+            Some(vec![Value::from(Script::Lock.text_for(&id))])
         }
         Request::Holder { key, .. } => {
             Some(["PTTL", key.as_str(), "GET", key.as_str()].map(Value::from).into())

@@ -60,14 +60,31 @@ impl<L: Link> Admitted<L> {
         async move { within(timeout, outcome).await }
     }
 
-    /// As [`Link::call_batch`], for at most `timeout`.
+    /// Sends the operations in as few calls as [`Link::call_batch`] allows, and waits for at most `timeout`.
     pub fn call_batch(
         &self,
         operations: Vec<Operation>,
         timeout: Duration,
     ) -> impl Future<Output = Result<Vec<Outcome>, NodeFailure>> + Send + 'static {
-        let outcomes = Box::pin(self.link.call_batch(operations, &self.marker_id));
-        async move { within(timeout, outcomes).await }
+        let mut calls: Vec<Vec<Operation>> = Vec::new();
+        for operation in operations {
+            let fits =
+                |other: &Operation| other.is_like(&operation) && other.key() != operation.key();
+            match calls.last_mut() {
+                Some(call) if call.iter().all(fits) => call.push(operation),
+                _ => calls.push(vec![operation]),
+            }
+        }
+
+        let send = |call| Box::pin(self.link.call_batch(call, &self.marker_id));
+        let sent: Vec<_> = calls.into_iter().map(send).collect();
+        within(timeout, async move {
+            let mut outcomes = Vec::new();
+            for call in sent {
+                outcomes.extend(call.await?);
+            }
+            Ok(outcomes)
+        })
     }
 }
 

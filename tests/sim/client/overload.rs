@@ -39,7 +39,9 @@ async fn slow_cluster(nodes: usize, clients: usize) -> (SimCluster, Vec<Locker>)
 async fn assert_recovery(load: &mut Load) {
     load.offer(CAPACITY / 2, 10).await;
     let mut outcomes = load.offer(CAPACITY / 2, 2).await;
-    assert!(outcomes.errors.is_empty() && outcomes.latencies.len() >= 95, "{outcomes:?}");
+    let last = load.burst(0).await;
+    assert!(outcomes.errors.is_empty() && last.errors.is_empty(), "{outcomes:?} {last:?}");
+    assert!(outcomes.successes + last.successes >= 100, "{outcomes:?} {last:?}");
     assert!(outcomes.median() < MS(50), "{outcomes:?}");
     assert_eq!(load.lost_locks(), 0);
 }
@@ -131,10 +133,12 @@ async fn overload_is_named_and_starves_no_recipe() {
     load.offer(10 * CAPACITY, 2).await;
 
     let recipes = async {
+        // Two delayed round trips, and less than the other callers wait in vain.
+        let limit = MS(800);
         for _ in 0..5 {
-            let nested = leader.run(timeout(MS(500), locker.run("inner", succeed))).await;
+            let nested = leader.run(timeout(limit, locker.run("inner", succeed))).await;
             nested.unwrap().unwrap().unwrap();
-            timeout(MS(500), locker.lead_with("leader", async |_| ())).await.unwrap().unwrap();
+            timeout(limit, locker.lead_with("leader", async |_| ())).await.unwrap().unwrap();
         }
         let (sender, mut runs) = tokio::sync::mpsc::unbounded_channel();
         let job = async |_: &FencedGuard, _| sender.send(());

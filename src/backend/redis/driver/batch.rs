@@ -4,10 +4,10 @@
 //! operations are sent as one command. The driver never waits for a batch to fill.
 //!
 //! A batch has up to 128 operations. Under load, the driver first yields to runnable tasks so that
-//! they can join it. Within a batch, the driver sorts the operations by kind without reordering
-//! those on any one lock. Consecutive operations of the same kind and parameters form a group.
+//! they can join it. It sorts a batch by kind without reordering the operations on any one lock, and
+//! then [splits](take_call) it into calls of the lock script.
 
-use std::collections::VecDeque;
+use std::collections::{VecDeque, vec_deque::Drain};
 
 use foldhash::{HashSet, HashSetExt};
 
@@ -37,11 +37,6 @@ enum Kind {
 }
 
 impl Queued {
-    /// Returns `None` if the operation uses the client's identity.
-    fn identity_length(&self) -> Option<usize> {
-        Some(self.cleared.operation().key()?.identity()?.len())
-    }
-
     #[allow(clippy::wildcard_enum_match_arm, reason = "any operation may keep its position")]
     fn kind(&self) -> Kind {
         match self.cleared.operation() {
@@ -53,7 +48,7 @@ impl Queued {
     }
 }
 
-/// The operations of one Redis command.
+/// The operations that are sent together.
 #[derive(Debug)]
 pub(super) enum Command<'a> {
     Single(Queued),
@@ -91,11 +86,7 @@ impl Outbox {
         let max_count = max_count.min(self.0.len());
         match marker_id {
             Some(marker_id) if max_count > 1 => {
-                // The script splits the lock values at one common width.
-                let width = self.0.front()?.identity_length();
-                let may_join = |queued: &&Queued| {
-                    queued.cleared.may_join(marker_id) && queued.identity_length() == width
-                };
+                let may_join = |queued: &&Queued| queued.cleared.may_join(marker_id);
                 let count = self.0.iter().take(max_count).take_while(may_join).count();
                 if count > 1 {
                     let batch = self.0.drain(..count).collect();
@@ -135,6 +126,26 @@ fn grouped(mut batch: Vec<Queued>) -> Vec<Queued> {
         rest = later;
     }
     batch
+}
+
+/// Removes the operations that the next call of the lock script runs: those at the front that are
+/// alike, and on distinct locks.
+///
+/// The script runs each step for all its locks before the next step. If a lock were repeated, a
+/// later step could act on a key that has changed hands since an earlier one.
+pub(super) fn take_call(batch: &mut VecDeque<Queued>) -> Drain<'_, Queued> {
+    let mut locks = HashSet::with_capacity(batch.len());
+    let first = batch.front().map(|queued| queued.cleared.operation());
+    let mut count: usize = 0;
+    for operation in batch.iter().map(|queued| queued.cleared.operation()) {
+        let is_alike = first.is_some_and(|first| operation.is_like(first));
+        if !is_alike || !locks.insert(operation.key().map(Key::as_str)) {
+            break;
+        }
+        count = count.saturating_add(1);
+    }
+    debug_assert!(count > 0 || batch.is_empty(), "a batch has only operations on locks");
+    batch.drain(..count)
 }
 
 #[cfg(test)]
@@ -208,6 +219,31 @@ mod tests {
 
         let all = vec![raise("a"), extend("b"), raise("c"), extend("d"), extend("a")];
         assert_eq!(take_all(all, 8, Some(&marker_id)), [[1, 3, 0, 2, 4]]);
+    }
+
+    #[test]
+    fn call_has_only_alike_operations_on_distinct_locks() {
+        let owner = OwnerId::random();
+        let extend = |name, ttl_ms| Operation::Extend { key: Key::new(name), owner, ttl_ms };
+        let release = |name| Operation::Release { key: Key::new(name), owner: OwnerId::random() };
+        let operations = [
+            extend("a", 1),
+            extend("b", 1),
+            extend("c", 2),
+            release("a"),
+            release("b"),
+            release("a"),
+        ];
+
+        let mut batch: VecDeque<_> = (0..)
+            .zip(operations)
+            .map(|(id, operation)| Queued { id, cleared: Cleared::unchecked(operation, None) })
+            .collect();
+        let mut calls: Vec<Vec<u64>> = Vec::new();
+        while !batch.is_empty() {
+            calls.push(take_call(&mut batch).map(|queued| queued.id).collect());
+        }
+        assert_eq!(calls, [vec![0, 1], vec![2], vec![3, 4], vec![5]]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Removes the comments and optional spaces from the lock scripts, which every connection uploads.
+//! Removes the comments and optional spaces from the scripts that are uploaded most often.
 //!
 //! Names and line breaks remain, so the line number in a server's error is that of the assembled
 //! source, plus one for the line with the `run_id`. Long strings and long comments are not supported.
@@ -61,7 +61,7 @@ fn would_merge(end: char, start: char) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backend::redis::protocol::script::{Script, mirrored_batch};
+    use crate::backend::redis::protocol::script::Script;
 
     #[test]
     fn strings_and_separating_spaces_are_kept() {
@@ -71,12 +71,11 @@ mod tests {
 
     // The dump includes the line of each instruction and the names of the locals.
     #[test]
-    fn lock_scripts_compile_to_the_same_code_and_line_numbers() {
+    fn lock_script_compiles_to_the_same_code_and_line_numbers() {
         let lua = mlua::Lua::new();
         let dump =
             |text: &str| lua.load(text).set_name("script").into_function().unwrap().dump(false);
-        for source in Script::LOCK_SCRIPTS.map(Script::text).into_iter().chain([mirrored_batch()]) {
-            assert!(dump(&compact(source)) == dump(source), "{}", compact(source));
-        }
+        let source = Script::Lock.text();
+        assert!(dump(&compact(source)) == dump(source), "{}", compact(source));
     }
 }

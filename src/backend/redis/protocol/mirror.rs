@@ -1,8 +1,8 @@
 //! The mirror: a hash without a TTL that holds a copy of every lock and job record on a server that
 //! can evict keys.
 //!
-//! `mirror_entry.lua` describes the hash. A client that mirrors sends every lock operation to
-//! [`mirrored_batch`], and accesses keys through [`commands_script`]. Other servers run neither.
+//! `mirror_basics.lua` describes the hash. A client that mirrors passes it to every call of the
+//! lock script, and accesses other keys through [`MIRROR_COMMANDS`](super::script::MIRROR_COMMANDS).
 //!
 //! Each operation first restores a missing key from its unexpired entry. Grants, hand-offs and
 //! renewals write the entry, and an entry that no longer matches its key is deleted. The entry also
@@ -19,31 +19,13 @@ use std::sync::{
     atomic::{AtomicU8, Ordering},
 };
 
-use super::{
-    FleetKeys, Inspection, Marker,
-    admin::SCAN_START,
-    script::{for_upload, mirrored_batch},
-};
+use super::{FleetKeys, Inspection, Marker, admin::SCAN_START};
 use crate::types::{Key, fencing_token};
 
 /// The ACL permissions that a client needs to use the mirror.
 pub(crate) const MIRROR_PERMISSIONS: &str = "+time +hmget +hset +hdel +hscan";
 /// Precedes the cursor in the second part of a scan, which covers the evicted keys.
 const MIRROR_CURSOR: &str = "m";
-
-/// Returns [`mirrored_batch`] tagged with a server's `run_id`, like the other lock scripts.
-pub(crate) fn batch_script_for(run_id: &str) -> String {
-    for_upload(mirrored_batch(), run_id)
-}
-
-/// Returns the script that inspects the mirror, and reads, writes, deletes and lists keys.
-pub(crate) const fn commands_script() -> &'static str {
-    concat!(
-        include_str!("lua/mirror_entry.lua"),
-        include_str!("lua/mirror.lua"),
-        include_str!("lua/mirror_commands.lua")
-    )
-}
 
 /// Whether a client mirrors on one node, as of its latest inspection. This outlasts a connection,
 /// because the next one sends pending releases before it is inspected.

@@ -4,7 +4,7 @@
 //! The *marker* is the key that records a server's admission to voting. The *mirror* is a hash from
 //! which a server restores evicted keys.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, sync::LazyLock, time::Duration};
 
 use fred::types::Value;
 use futures::{
@@ -29,6 +29,7 @@ use crate::{
                 admin::{Admin, Page, StoredLock},
                 mirror::{MIRROR_PERMISSIONS, mirror_cursor, next_cursor},
                 remaining_ttl,
+                script::assemble,
                 server_info::info_field,
             },
             safety::decode::mismatched_reply,
@@ -53,13 +54,10 @@ const BYPASSES_SENTINELS: &str = "sentinels monitor this server, but its URL byp
 const TIME_FORBIDDEN: &str = "forbids TIME in scripts, so waiters poll and locks are not protected from eviction: \
     ask the provider to allow it";
 
-pub(crate) const READ_LOCKS: &str =
-    concat!(include_str!("../protocol/lua/mirror_entry.lua"), include_str!("lua/read_locks.lua"));
-pub(crate) const REVOKE: &str = concat!(
-    include_str!("../protocol/lua/mirror_entry.lua"),
-    include_str!("../protocol/lua/mirror.lua"),
-    include_str!("lua/revoke.lua")
-);
+pub(crate) static READ_LOCKS: LazyLock<String> =
+    LazyLock::new(|| assemble(include_str!("lua/read_locks.lua")));
+pub(crate) static REVOKE: LazyLock<String> =
+    LazyLock::new(|| assemble(include_str!("lua/revoke.lua")));
 pub(crate) const WAKE: &str = include_str!("lua/wake.lua");
 
 impl RedisNode {
@@ -217,7 +215,7 @@ impl Admin for RedisNode {
                 let all = batch.as_flattened().iter().chain(self.mirroring.key());
                 let count = all.clone().count().to_string();
                 let args: Vec<_> =
-                    [READ_LOCKS, &count].into_iter().chain(all.map(Key::as_str)).collect();
+                    [READ_LOCKS.as_str(), &count].into_iter().chain(all.map(Key::as_str)).collect();
 
                 let reply = commands.send("EVAL", &args).await?;
                 let lines = reply.as_bytes().ok_or_else(mismatched_reply)?;
@@ -304,7 +302,7 @@ impl Admin for RedisNode {
             }
 
             let keys: Vec<_> = [key].into_iter().chain(self.mirroring.key()).collect();
-            let reply = commands.eval_on(REVOKE, &keys, &[expected, revoked]).await?;
+            let reply = commands.eval_on(&REVOKE, &keys, &[expected, revoked]).await?;
             Ok(reply.as_i64() == Some(1))
         })
     }

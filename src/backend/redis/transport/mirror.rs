@@ -1,13 +1,15 @@
 //! Accesses keys through the [`mirror`] of a server that can evict them.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::time::Duration;
 
 use fred::types::Value;
 
 use super::commands::Commands;
 use crate::{
     backend::redis::{
-        protocol::{FleetKeys, Inspection, admin::SCAN_START, mirror, remaining_ttl},
+        protocol::{
+            FleetKeys, Inspection, admin::SCAN_START, remaining_ttl, script::MIRROR_COMMANDS,
+        },
         safety::decode::mismatched_reply,
     },
     runtime::RandomSource,
@@ -21,10 +23,10 @@ impl Commands {
         keys: &[&Key],
         args: &[&str],
     ) -> Result<Value, NodeFailure> {
-        self.eval_on(mirror::commands_script(), keys, args).await
+        self.eval_on(&MIRROR_COMMANDS, keys, args).await
     }
 
-    /// Completes an inspection that has read the marker, and selects the scripts for later requests.
+    /// Completes an inspection that has read the marker, and decides whether later requests use the mirror.
     pub(super) async fn inspect_mirror(
         &self,
         info: &mut Inspection,
@@ -32,15 +34,6 @@ impl Commands {
     ) -> Result<(), NodeFailure> {
         let new_id = (!keys.is_read_only).then(|| format!("{:032x}", RandomSource::System.bits()));
         self.read_mirror(info, keys, new_id.as_deref()).await?;
-
-        if info.mirror.is_some()
-            && !keys.is_read_only
-            && !self.loaded.mirror.load(Ordering::Relaxed)
-        {
-            self.load(&mirror::batch_script_for(&info.run_id)).await?;
-            self.loaded.mirror.store(true, Ordering::Relaxed);
-        }
-
         self.mirroring.update(keys, info);
         Ok(())
     }

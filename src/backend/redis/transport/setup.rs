@@ -28,7 +28,13 @@ impl Commands {
         stale: &[LinkId],
         is_serverless: bool,
     ) -> Result<(LinkId, bool), NodeFailure> {
-        let info = self.send("INFO", &["server"]).await?.into_string().unwrap_or_default();
+        // A later connection needs this ID to kill this one.
+        let read_id = async {
+            if is_serverless { Ok(None) } else { self.send_optional("CLIENT ID", &[]).await }
+        };
+        let (info, client_id) = futures::join!(self.send("INFO", &["server"]), read_id);
+
+        let info = info?.into_string().unwrap_or_default();
         let is_sentinel = info_field(&info, "redis_mode") == Some("sentinel")
             || info_field(&info, "server_mode") == Some("sentinel");
         if is_sentinel {
@@ -46,15 +52,14 @@ impl Commands {
             return Err(NodeFailure::Unfit { reason: NO_RUN_ID.to_owned() });
         }
 
-        // A later connection needs this ID to kill this one.
-        let client_id = self.send_optional("CLIENT ID", &[]).await?;
+        let client_id = client_id?.and_then(|id| id.as_i64());
 
         // Skip the connections to other server processes, whose IDs could belong to other clients here.
         let mut has_ended_stale = true;
         for old in stale.iter().filter(|old| old.run_id == run_id) {
             has_ended_stale &= self.kill(old).await?;
         }
-        Ok((LinkId { run_id, client_id: client_id.and_then(|id| id.as_i64()) }, has_ended_stale))
+        Ok((LinkId { run_id, client_id }, has_ended_stale))
     }
 
     /// Kills an old connection to the same process, discarding its buffered commands. Returns

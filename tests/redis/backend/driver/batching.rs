@@ -139,7 +139,7 @@ fn batched_and_unbatched_requests_are_equivalent() {
 }
 
 #[test]
-fn fast_paths_match_unbatched_requests() {
+fn calls_on_several_locks_match_unbatched_requests() {
     assert_equivalent(any_batch_with_groups(), SHORT);
 }
 
@@ -344,7 +344,8 @@ async fn connections_use_distinct_sequence_numbers() {
         link.call_batch(all, LIMIT).await.expect("a reply");
         let replies = format!("{:?}", server.command(&["SLOWLOG", "GET", "1"]));
         let (_, arguments) = replies.rsplit_once("\"b\"").expect("the last key");
-        numbers.insert(arguments.split('"').nth(1).expect("the number").to_owned());
+        let header = arguments.split('"').nth(1).expect("the header");
+        numbers.insert(header.rsplit(' ').next().expect("the call ID").to_owned());
     }
     assert_eq!(numbers.len(), 3, "{numbers:?}");
     assert!(numbers.iter().all(|number| number.parse::<u64>().is_ok()), "{numbers:?}");

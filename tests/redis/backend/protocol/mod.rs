@@ -7,4 +7,4 @@ mod migration;
 mod mirror;
 mod format_1;
 mod raw_keys;
-mod shortcuts;
+mod uncontended;

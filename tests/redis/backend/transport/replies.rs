@@ -42,7 +42,7 @@ async fn reply_to_another_batch_is_not_a_vote() {
     let link = Admitted::admit(node.connect(&[]).await.expect("a connection")).await;
 
     proxy.drop_replies();
-    let all = vec![acquire("held"), acquire("held")];
+    let all = vec![acquire("held"), acquire("held-too")];
     let refused = tokio::spawn(link.call_batch(all, LIMIT));
     eventually("the refusal to be lost", LIMIT, || proxy.swallowed_bytes() > 0);
     proxy.pass();

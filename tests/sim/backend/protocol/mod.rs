@@ -1,7 +1,7 @@
 //! The scripts and the data that they store.
 
 mod conformance;
-mod fast_paths;
+mod batches;
 mod mirror;
 mod optional_commands;
 mod raw_keys;

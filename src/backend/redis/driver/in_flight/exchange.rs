@@ -2,12 +2,14 @@
 //!
 //! No other code may do that, because it decides which request a success counts for.
 
+use std::collections::VecDeque;
+
 use futures::FutureExt;
 
 use super::Received;
 use crate::{
     backend::redis::{
-        driver::batch::Queued,
+        driver::batch::{Queued, take_call},
         protocol::{ExpectedMarker, Link},
         safety::{AdmittedId, Reply, Sent},
     },
@@ -38,23 +40,27 @@ pub(super) fn call<L: Link>(
     answers.push(response.map(move |outcome| Received::Single(id, sent.answered(outcome))));
 }
 
-/// Like [`call`], for a batch.
+/// Like [`call`], for a batch, which can take several commands.
 pub(super) fn call_batch<L: Link>(
     answers: &mut FutureSet<Received>,
     link: &L,
     batch: Vec<Queued>,
     marker_id: &AdmittedId,
 ) {
-    let mut calls = Vec::with_capacity(batch.len());
-    let mut operations = Vec::with_capacity(batch.len());
-    for Queued { id, cleared } in batch {
-        let (operation, sent) = cleared.into_sent();
-        calls.push((id, sent));
-        operations.push(operation);
-    }
+    let mut batch = VecDeque::from(batch);
+    while !batch.is_empty() {
+        let queued = take_call(&mut batch);
+        let mut calls = Vec::with_capacity(queued.len());
+        let mut operations = Vec::with_capacity(queued.len());
+        for Queued { id, cleared } in queued {
+            let (operation, sent) = cleared.into_sent();
+            calls.push((id, sent));
+            operations.push(operation);
+        }
 
-    let response = link.call_batch(operations, marker_id.epoch());
-    answers.push(response.map(|response| Received::Batch(batch_replies(calls, response))));
+        let response = link.call_batch(operations, marker_id.epoch());
+        answers.push(response.map(|response| Received::Batch(batch_replies(calls, response))));
+    }
 }
 
 fn batch_replies(

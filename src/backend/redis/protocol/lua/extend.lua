@@ -1,24 +1,19 @@
--- Extends the owner's key to at least `ttl`. A key without a TTL stays persistent. PEXPIRE with GT requires Redis 7.0.
+-- Extends the owner's key to at least `ttl`. A key without a TTL stays persistent.
 -- Returns '1 0': still held; '0 0': no key; '2 ms': held by another owner; '3 0': no key, and the marker has changed,
 -- so the key may have been lost rather than deleted.
-local function extend(keys, marker_id, value, ttl)
+local function extend(request, ttl)
   local MISSING = '0 0 '
   local DONE = '1 0 '
   local TAKEN_FORMAT = '2 %.0f '
   local NOT_ADMITTED = '3 0 '
   local AFTER_OWNER_ID = 33
-  local MARKER_ID_LENGTH = 48
   local DETACHED = '@detached lock'
 
-  local lock, marker_key = keys[1], keys[2]
+  local lock, value = request.lock, request.value
   local holder = redis.call('GET', lock)
   -- A snapshot can contain the detached lock that this owner has resumed.
   if not holder or (holder ~= value and string.sub(holder, AFTER_OWNER_ID) == DETACHED) then
-    if marker_id == '-' then
-      return MISSING
-    end
-    local marker = redis.pcall('GET', marker_key) or ''
-    local has_changed = type(marker) == 'string' and string.sub(marker, 1, MARKER_ID_LENGTH) ~= marker_id
+    local has_changed = ARGV[2] ~= '-' and request.marker and not request.is_expected
     return has_changed and NOT_ADMITTED or MISSING
   end
 

@@ -1,20 +1,13 @@
--- Maintains the mirror. It follows mirror_entry.lua, and only defines functions.
+-- Maintains the mirror. This file only defines functions.
 -- Nothing is evicted while a script runs, so a script restores a key first and then treats it as usual.
 
--- Writes even if memory is full: the server only refuses a script's first write, and an empty HDEL counts as one.
-local function force(mirror, ...)
-  local reply = redis.pcall(...)
-  if type(reply) == 'table' and reply.err then
-    redis.call('HDEL', mirror, '')
-    redis.call(...)
-  end
-end
+-- include mirror_entry.lua
 
 -- Deletes an entry that no longer matches its key. It would otherwise bring back a released lock.
 local function drop_if_stale(mirror, key, entry)
   if entry.value and redis.pcall('GET', key) ~= entry.value then
     redis.call('HDEL', mirror, '=' .. key)
-    entry.value = nil
+    entry.text, entry.value = nil, nil
   end
 end
 
@@ -29,14 +22,11 @@ local function restore(mirror, key)
   return entry
 end
 
--- Mirrors a key. For the same value, neither the deadline nor the sequence number decreases.
+-- Mirrors a key, whose current entry is `entry`.
 local function write_entry(mirror, key, entry, value, ttl, sequence)
-  if entry.value ~= value then
-    entry.value, entry.deadline, entry.sequence = value, 0, 0
-  end
-  entry.deadline = math.max(entry.deadline, now_ms() + ttl)
-  entry.sequence = math.max(entry.sequence, sequence)
-  force(mirror, 'HSET', mirror, '=' .. key, string.format('%.0f %.0f ', entry.deadline, entry.sequence) .. value)
+  local deadline = string.format('%.0f', now_ms() + ttl)
+  entry.text, entry.value = entry_text(entry.text, value, deadline, sequence), value
+  force(mirror, 'HSET', mirror, '=' .. key, entry.text)
 end
 
 -- Returns the next cursor, and the keys of one page's entries that are in `state`: 'expired' or 'unexpired'.

@@ -1,5 +1,8 @@
--- Entry point for everything but lock operations on a server that can evict. It follows mirror.lua.
+-- Entry point for everything but lock operations on a server that can evict.
 -- KEYS: the mirror, and then the command's keys. ARGV: the command's name, and then its arguments.
+
+-- include mirror.lua
+
 local commands = {}
 
 -- Moves job records from the mirror back to their keys. Returns whether none is left.

@@ -46,7 +46,7 @@ for i = 1, count do
   end
 end
 
--- mirror_entry.lua describes the entries.
+-- mirror_basics.lua describes the entries.
 if #missing > 0 then
   local time, copies = redis.call('TIME'), redis.call('HMGET', KEYS[#KEYS], unpack(fields))
   local now = time[1] * 1000 + math.floor(time[2] / 1000)

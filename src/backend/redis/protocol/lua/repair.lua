@@ -1,18 +1,27 @@
 -- Brings a node up to date with a lock that others granted. It follows queue.lua, and only defines functions.
 
+-- Sets the counter, and first raises the max, which readers substitute for a missing counter.
+local function write_counter(counter_key, number, max, idle)
+  local text = string.format('%.0f', number)
+  if number > max then
+    redis.call('SET', KEYS[2], text)
+  end
+  redis.call('SET', counter_key, text, 'PX', idle)
+end
+
 -- Raises the counter to a token that another node granted, so that this node confirms it.
 -- Returns '1 0': raised; '0 0': the owner does not hold the lock, or this node has granted a larger token.
-local function raise(keys, value, token, idle)
+local function raise(request, idle, token)
   local MISSING = '0 0 '
   local DONE = '1 0 '
 
-  local lock, counter_key, max_key = keys[1], keys[3], keys[4]
-  local max = read_number(max_key) or 0
+  local lock, counter_key, value = request.lock, request.counter_key, request.value
+  local max = read_number(KEYS[2]) or 0
   local counter = read_number(counter_key) or max
   if redis.call('GET', lock) ~= value or counter > tonumber(token) then
     return MISSING
   end
-  write_counter(counter_key, max_key, tonumber(token), max, idle)
+  write_counter(counter_key, tonumber(token), max, idle)
   return DONE
 end
 
@@ -20,7 +29,7 @@ end
 -- If another owner has the key, the reservation '!<value>' is queued, which sorts before every owner ID. A waiter
 -- without a quorum hands the key off to it, and the next refill replaces it. A reservation is never a vote.
 -- Returns '1 0': set; '2 ms': held by another owner.
-local function refill(keys, value, ttl, idle, token)
+local function refill(request, ttl, idle, token)
   local DONE = '1 0 '
   local TAKEN_FORMAT = '2 %.0f '
   local OWNER_ID_LENGTH = 32
@@ -28,10 +37,10 @@ local function refill(keys, value, ttl, idle, token)
   local QUEUE_TTL_MS = 5000
   local DETACHED = '@detached lock'
 
-  local lock, counter_key, max_key, queue = keys[1], keys[3], keys[4], keys[5]
+  local lock, counter_key, queue, value = request.lock, request.counter_key, request.queue, request.value
   local counter, max
   if idle ~= '0' then
-    max = read_number(max_key) or 0
+    max = read_number(KEYS[2]) or 0
     counter = read_number(counter_key) or max
   end
 
@@ -59,7 +68,7 @@ local function refill(keys, value, ttl, idle, token)
     redis.call('DEL', lock)
   end
   if counter then
-    write_counter(counter_key, max_key, math.max(counter, tonumber(token)), max, idle)
+    write_counter(counter_key, math.max(counter, tonumber(token)), max, idle)
   end
   if holder then
     local left = redis.call('PTTL', lock)

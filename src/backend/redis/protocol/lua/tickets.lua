@@ -4,13 +4,13 @@
 
 -- Replaces the owner's key with a detached lock whose ID begins with the 32-bit numbers `high` and `low`.
 -- Returns '1 0': detached; '0 0': the owner does not have the key.
-local function detach(keys, value, keep_for, high, low)
+local function detach(request, keep_for, high, low)
   local MISSING = '0 0 '
   local DONE = '1 0 '
   local HALF_ID_LENGTH = 16
   local DETACHED = '@detached lock'
 
-  local lock = keys[1]
+  local lock, value = request.lock, request.value
   if redis.call('GET', lock) ~= value then
     return MISSING
   end
@@ -22,18 +22,18 @@ end
 
 -- Replaces a detached lock with the owner's key. A free key is never taken.
 -- Returns '1 token': granted; '2 ms': held by another attempt, which may still undo; '0 0': the ticket has ended here.
-local function resume(keys, marker, value, ttl, idle)
+local function resume(request, ttl, idle)
   local MISSING = '0 0 '
   local TOKEN_PREFIX = '1 '
   local TAKEN_FORMAT = '2 %.0f '
   local HALF_ID_LENGTH = 16
   local DETACHED = '@detached lock'
 
-  local lock = keys[1]
+  local lock, value = request.lock, request.value
   local holder = redis.call('GET', lock) or ''
   local ticket = string.sub(value, 1, HALF_ID_LENGTH)
   if holder == value or holder == ticket .. string.rep('0', HALF_ID_LENGTH) .. DETACHED then
-    local token = next_token(keys, marker, idle)
+    local token = issue_tokens({request.counter_key}, true, idle, request.marker)[1]
     if holder ~= value then
       redis.call('SET', lock, value, 'PX', ttl)
     end
@@ -47,13 +47,13 @@ local function resume(keys, marker, value, ttl, idle)
 end
 
 -- Reverts `resume`. Returns '1 0': detached again; '0 0': the owner does not have the key.
-local function undo(keys, value, keep_for)
+local function undo(request, keep_for)
   local MISSING = '0 0 '
   local DONE = '1 0 '
   local HALF_ID_LENGTH = 16
   local DETACHED = '@detached lock'
 
-  local lock = keys[1]
+  local lock, value = request.lock, request.value
   if redis.call('GET', lock) ~= value then
     return MISSING
   end

@@ -62,36 +62,36 @@ fn only_valid_hand_off_notifications_parse() {
 fn mismatched_line_fails_the_whole_batch() {
     let extend = |owner| Operation::Extend { key: Key::new("k"), owner, ttl_ms: 1 };
     let requested = [OwnerId::random(), OwnerId::random()].map(extend);
-    let decode = |reply: &str| decode_batch(Some(reply), 7, &requested);
-    let response = decode("7\n1 0 \n5 0  ERR not now: 1 2");
+    let decode = |reply: &str| decode_lock_call(Some(reply), 7, &requested);
+    let response = decode("extend 7\n1 0 \n5 0  ERR not now: 1 2");
     let failed = NodeFailure::Rejected { message: "ERR not now: 1 2".to_owned() };
     assert_eq!(response, Ok(vec![Ok(Answer::Done), Err(failed)]));
     let mismatched_reply = Err(mismatched_reply());
-    let to_owner = format!("7\n1 0 \n1 0 {}", OwnerId::random());
+    let to_owner = format!("extend 7\n1 0 \n1 0 {}", OwnerId::random());
     for reply in [
-        "8\n1 0 \n1 0 ",
+        "extend 8\n1 0 \n1 0 ",
         "1 0 \n1 0 ",
-        "7\n1 0 ",
-        "7\n1 0 \n1 0 \n1 0 ",
-        "7\n1 0  more\n1 0 ",
-        "7\n1 0 \nx",
-        "7\n\n1 0 ",
-        "07\n1 0 \n1 0 ",
+        "extend 7\n1 0 ",
+        "extend 7\n1 0 \n1 0 \n1 0 ",
+        "extend 7\n1 0  more\n1 0 ",
+        "extend 7\n1 0 \nx",
+        "extend 7\n\n1 0 ",
+        "7 extend\n1 0 \n1 0 ",
         &*to_owner,
-        "7",
+        "extend 7",
         "",
     ] {
         assert_eq!(decode(reply), mismatched_reply, "{reply}");
     }
-    assert_eq!(decode_batch(None, 7, &requested), mismatched_reply);
+    assert_eq!(decode_lock_call(None, 7, &requested), mismatched_reply);
 }
 
 #[test]
-fn grant_that_names_another_owner_is_not_a_vote() {
-    let (owner, other) = (OwnerId::of_bits(1), OwnerId::of_bits(2));
-    let acquire =
-        Operation::Acquire { key: Key::new("k"), owner, ttl_ms: 1, idle_ms: 0, number: 0 };
-    let grant_to = |owner| decode(Some(&format!("1 0 {owner}@client")), &acquire);
-    assert_eq!(grant_to(owner), Ok(Answer::Done));
-    assert_eq!(grant_to(other), Err(mismatched_reply()));
+fn grant_that_names_another_call_is_not_a_vote() {
+    let (key, owner) = (Key::new("k"), OwnerId::random());
+    let acquire = Operation::Acquire { key, owner, ttl_ms: 1, idle_ms: 0, number: 0 };
+    let grant_to =
+        |call_id| decode(Some(&format!("acquire 0 1 0 0 - {call_id}\n1 0 ")), 7, &acquire);
+    assert_eq!(grant_to(7), Ok(Answer::Done));
+    assert_eq!(grant_to(17), Err(mismatched_reply()));
 }

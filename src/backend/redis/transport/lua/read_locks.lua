@@ -1,7 +1,9 @@
--- Reads locks without writing. It follows mirror_entry.lua.
+-- Reads locks without writing.
 -- KEYS: pairs of a lock and its queue, and then the mirror if there is one.
 -- Returns one line per lock: '<PTTL> <waiters or ?> <value>'. The line ends before the value if the key is not a
 -- string, and after the PTTL if it is missing. The client decodes one string much faster than a list.
+
+-- include mirror_entry.lua
 
 -- Counts the entries that a hand-off would accept, except reservations. See lock.lua for their format.
 local function count_waiters(queue, holder)

@@ -1,7 +1,9 @@
 -- Replaces a lock's value and keeps its TTL, so that the holder can neither renew nor release it.
--- It follows mirror.lua.
 -- KEYS: the lock, and then the mirror if there is one. ARGV: the holder's value, and that of the revoked lock.
 -- Returns '1' if the lock is revoked, and otherwise '0'.
+
+-- include mirror.lua
+
 local lock, mirror = KEYS[1], KEYS[2]
 local expected, revoked = ARGV[1], ARGV[2]
 

@@ -30,14 +30,8 @@ fn scripts_search_for_the_prefixes_of_the_table() {
         ("release.lua", Line::Evicted, "[1-9]"),
         ("tokens.lua", Line::Floor, ""),
         ("tokens.lua", Line::Floor, "(%d+)"),
-        ("acquire_free.lua", Line::Floor, ""),
-        ("acquire_free.lua", Line::Floor, "(%d+)"),
-        ("fast_paths.lua", Line::Floor, ""),
-        ("fast_paths.lua", Line::Floor, "(%d+)"),
-        ("mirror_batch.lua", Line::Mirror, ""),
-        ("mirror_batch.lua", Line::Mirror, "(%x+)"),
-        ("mirror_single.lua", Line::Mirror, ""),
-        ("mirror_single.lua", Line::Mirror, "(%x+)"),
+        ("call.lua", Line::Mirror, ""),
+        ("call.lua", Line::Mirror, "(%x+)"),
         ("mirror_commands.lua", Line::Mirror, ""),
     ];
     let expected =

@@ -5,7 +5,7 @@ use proptest::{
     sample::{select, subsequence},
 };
 
-pub(super) const NAMES: [&str; 3] = ["a", "b", "c"];
+const NAMES: [&str; 3] = ["a", "b", "c"];
 pub(super) const MARKER_ID: &str = "0123456789abcdef0123456789abcdef\nstate: admitted";
 const NUMBERS: [&str; 11] = [
     "0",
@@ -75,7 +75,7 @@ pub(super) fn any_step(is_evicting: bool) -> BoxedStrategy<Step> {
 }
 
 fn any_group() -> impl Strategy<Value = Group> {
-    let idle = select(&["0", "200000", "200000"][..]);
+    let idle = select(&["0", "1", "200000"][..]);
     let sequence = select(&["0", "1", "1", "2"][..]);
     let tokens = [(); 3].map(|()| select(&["60", "66", "80", "900"][..]));
     let operation = prop_oneof![
@@ -85,7 +85,7 @@ fn any_group() -> impl Strategy<Value = Group> {
         3 => Just(Operation::Release),
     ];
 
-    // Most shortcuts need the lock's owner, so one owner is more likely than the others.
+    // Most operations need the lock's owner, so one owner is more likely than the others.
     let owners = [(); 3].map(|()| prop_oneof![Just(OWNERS[1]), select(&OWNERS[..])]);
     (subsequence(&NAMES[..], 1..=3), owners, operation).prop_map(|(names, owners, operation)| {
         Group { locks: names.into_iter().zip(owners).collect(), operation }

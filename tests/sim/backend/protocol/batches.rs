@@ -62,10 +62,10 @@ async fn tokens_increase_across_batches_single_requests_and_expired_counters() {
 
 #[tokio::test(start_paused = true)]
 async fn batch_on_a_single_server_creates_no_counters_and_respects_the_floor() {
-    for (nodes, counters) in [(1, 0..=2), (3, NAMES..=NAMES)] {
+    for (nodes, counters) in [(1, 0), (3, NAMES)] {
         let (cluster, locker) = batching(nodes, "noeviction").await;
         let guards = acquire_all(&locker).await;
-        assert!(counters.contains(&count(&cluster, "quorumlock:fence:")), "{:?}", cluster.keys(0));
+        assert_eq!(count(&cluster, "quorumlock:fence:"), counters, "{:?}", cluster.keys(0));
         release_all(guards).await;
         sleep(SECS(6)).await;
         (0..nodes).for_each(|node| cluster.delete_key(node, "quorumlock:max"));

@@ -1,5 +1,5 @@
 -- Step 4 of lock.lua, whose variables it uses: runs the operation on each lock that has no reply yet.
--- An error only fails its own lock.
+-- An error in one lock's step becomes the reply of that lock.
 local TOKEN_PREFIX = '1 '
 local NOT_ADMITTED = '3 0 '
 local MARKER_ID_LENGTH = 48

@@ -6,7 +6,7 @@ local LAST_SEQUENCE = '4294967296'
 
 -- include mirror_basics.lua
 
--- No request from the holder's time as a waiter may offer a restored vote.
+-- After a refill, no request from the holder's time as a waiter may offer a restored vote.
 local sequence = operation == 'acquire' and c or operation == 'refill' and LAST_SEQUENCE or '0'
 local ttl = a
 local deadline

@@ -66,6 +66,8 @@ fn mismatched_line_fails_the_whole_batch() {
     let response = decode("extend 7\n1 0 \n5 0  ERR not now: 1 2");
     let failed = NodeFailure::Rejected { message: "ERR not now: 1 2".to_owned() };
     assert_eq!(response, Ok(vec![Ok(Answer::Done), Err(failed)]));
+    // Before Redis 7.0, the script turns a refused write's line break into spaces.
+    assert_eq!(decode("extend 7\n1 0 \n5 0  ERR not now: 1 2  "), response);
     let mismatched_reply = Err(mismatched_reply());
     let to_owner = format!("extend 7\n1 0 \n1 0 {}", OwnerId::random());
     for reply in [

@@ -27,8 +27,6 @@ pub(crate) enum Cause {
     StuckHolder,
     /// Several holders, of unknown age, block the call.
     SeveralHolders,
-    /// The client's other calls for the same lock have kept this one from the nodes.
-    Crowd,
     /// A node that has refused the request is quarantined.
     Quarantine,
     /// The nodes are unavailable, and no option of the client would help.
@@ -49,11 +47,9 @@ impl Explanation {
             Cause::SeveralHolders => {
                 "; if a holder is stuck, find it with holders, end it with revoke, and set max_hold; to wait longer, raise wait_timeout"
             }
-            Cause::Unknown
-            | Cause::Crowd
-            | Cause::Quarantine
-            | Cause::Outage
-            | Cause::MaxHold(_) => "; to wait longer, raise wait_timeout",
+            Cause::Unknown | Cause::Quarantine | Cause::Outage | Cause::MaxHold(_) => {
+                "; to wait longer, raise wait_timeout"
+            }
         }
     }
 

@@ -38,7 +38,7 @@ async fn five_thousand_concurrent_acquires_succeed_on_few_connections() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn waiters_beyond_a_hundred_per_name_queue_locally() {
+async fn waiters_beyond_eight_per_name_queue_locally() {
     let etcds = Etcds::start(1);
     let (locker, mut client) = (connect(&etcds).await, observer(&etcds).await);
     let guards = hold(&locker, 1).await;
@@ -50,8 +50,8 @@ async fn waiters_beyond_a_hundred_per_name_queue_locally() {
         });
     }
     wait_for_renewal(&guards).await;
-    assert!(keys(&mut client).await.len() <= 101);
-    wait_for_keys(&mut client, 101).await;
+    assert!(keys(&mut client).await.len() <= 9);
+    wait_for_keys(&mut client, 9).await;
     let brief = LockOptions::new().wait_timeout(MS(50));
     assert!(locker.with_options(brief).acquire("held-0").await.unwrap_err().is_contended());
     locker.acquire("other").await.unwrap().release().await.unwrap();
@@ -67,10 +67,10 @@ async fn waiter_that_gets_no_turn_in_an_overload_names_it() {
     let locker = open([mock.url()]).await.unwrap();
     let _guard = locker.acquire("hot").await.unwrap();
     let mut ahead = JoinSet::new();
-    for locker in vec![locker.clone(); 100] {
+    for locker in vec![locker.clone(); 8] {
         ahead.spawn(async move { locker.with_options(PATIENT).acquire("hot").await });
     }
-    wait_for_keys(&mut observer(&etcds).await, 101).await;
+    wait_for_keys(&mut observer(&etcds).await, 9).await;
 
     // The throttle measures only the lease grants.
     mock.delay("LeaseGrant", MS(1_500));

@@ -54,6 +54,17 @@ async fn crashed_waiters_delay_the_next_holder_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn waiters_that_are_not_polled_do_not_block_a_free_lock() {
+    let [holder, locker] = Model::default().clients().await;
+    let guard = holder.acquire("x").await.unwrap();
+    let mut idle = Box::pin(join_all((0..16).map(|_| locker.acquire("x"))));
+    assert!(timeout(MS(300), &mut idle).await.is_err());
+
+    guard.release().await.unwrap();
+    drop(timeout(SECS(6), locker.acquire("x")).await.unwrap().unwrap());
+}
+
+#[tokio::test(start_paused = true)]
 async fn standby_polls_four_times_per_second() {
     let model = Model::default();
     let [leader, standby] = model.clients().await;

@@ -18,13 +18,15 @@ use tokio::{
 pub enum Call {
     Run,
     TryRun,
+    TryAcquire,
     Once,
     Permit,
     Holder,
 }
 
 impl Call {
-    pub const ALL: [Self; 5] = [Self::Run, Self::TryRun, Self::Once, Self::Permit, Self::Holder];
+    pub const ALL: [Self; 6] =
+        [Self::Run, Self::TryRun, Self::TryAcquire, Self::Once, Self::Permit, Self::Holder];
 
     /// Returns the error's message. Panics if the call finds its new name held.
     async fn make(self, locker: &Locker, name: &str) -> Result<(), String> {
@@ -32,6 +34,14 @@ impl Call {
         let is_free = match self {
             Self::Run => locker.run(name, work).await.map(|()| true).map_err(message)?,
             Self::TryRun => locker.try_run(name, work).await.map_err(message)?.is_some(),
+            Self::TryAcquire => match locker.try_acquire(name).await {
+                Ok(guard) => {
+                    guard.release().await.ok();
+                    true
+                }
+                Err(error) if error.is_contended() => false,
+                Err(error) => return Err(message(error)),
+            },
             Self::Once => {
                 let job = async |_: &mut _| Ok::<_, Infallible>(());
                 locker.once(name, Duration::from_secs(1), job).await.map_err(message)?

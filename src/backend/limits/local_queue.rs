@@ -1,78 +1,38 @@
-//! Limits how many of a client's tasks request the same lock at once, so that the others take no memory on the servers.
+//! Limits how many of a client's tasks wait on the servers for one lock, because their polls could fill the servers.
+//!
+//! A future that is no longer polled keeps its turn, or is given one that it never uses. Each task with a turn
+//! therefore records a heartbeat. If there is none, the tasks that are still polled start a new queue.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{pin::Pin, sync::Arc, time::Duration};
 
 use foldhash::HashMap;
 use tokio::{
-    sync::{Semaphore, SemaphorePermit},
-    time::{Instant, timeout},
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::{Instant, sleep_until, timeout},
 };
 
-use crate::{runtime::Mutex, types::Key};
+use crate::{
+    runtime::{Mutex, due_after},
+    types::Key,
+};
 
 /// The maximum number of a client's tasks that wait on the servers for one lock.
-const MAX_WAITERS: usize = 100;
-/// The same on busy servers, which their polls would fill until held locks expire.
-const MAX_WAITERS_IF_BUSY: usize = 8;
-/// Afterwards, the limit rises by one at this interval. It can only fall as fast as waiters leave, so larger
-/// steps fill the servers again before they appear busy.
-const RESTORE_EVERY: Duration = Duration::from_secs(1);
+const MAX_WAITERS: usize = 8;
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// A queue without a heartbeat for this long is replaced.
+const STALE_AFTER: Duration = Duration::from_secs(2);
 
 /// One queue for each lock that is in demand.
 #[derive(Debug)]
 pub(crate) struct LocalQueues {
-    by_key: Mutex<HashMap<Key, Arc<Queue>>>,
+    by_key: Mutex<HashMap<Key, Arc<Mutex<Queue>>>>,
     turns: usize,
 }
 
 #[derive(Debug)]
 struct Queue {
-    turns: Semaphore,
-    withheld: Mutex<Withheld>,
-}
-
-/// The turns that were taken out of use while the servers were busy.
-#[derive(Debug, Default)]
-struct Withheld {
-    turns: usize,
-    restored_at: Option<Instant>,
-    /// Whether no task has taken a turn since then.
-    is_unclaimed: bool,
-}
-
-impl Queue {
-    /// Withholds the free turns, and then `own`, until few remain. Its task proceeds all the
-    /// same, so if it outlasts the overload, the servers have it beside the limit.
-    fn withhold(&self, own: &mut SemaphorePermit<'_>) {
-        let mut withheld = self.withheld.lock();
-        let excess = (MAX_WAITERS - MAX_WAITERS_IF_BUSY).saturating_sub(withheld.turns);
-        let free = self.turns.forget_permits(excess);
-        withheld.turns = withheld.turns.saturating_add(free);
-        if free == excess {
-            return;
-        }
-
-        if let Some(surplus) = own.split(1) {
-            surplus.forget();
-            withheld.turns = withheld.turns.saturating_add(1);
-        }
-    }
-
-    fn restore_if_due(&self, is_busy: impl Fn() -> bool) {
-        let mut withheld = self.withheld.lock();
-        let is_early = withheld.restored_at.is_some_and(|at| at.elapsed() < RESTORE_EVERY);
-        if withheld.turns == 0 || is_early || is_busy() {
-            return;
-        }
-
-        // An unclaimed turn went to a task that is no longer polled. With single steps, each such
-        // task would delay those behind it by a second.
-        let turns = if withheld.is_unclaimed { withheld.turns } else { 1 };
-        withheld.turns = withheld.turns.saturating_sub(turns);
-        withheld.restored_at = Some(Instant::now());
-        withheld.is_unclaimed = true;
-        self.turns.add_permits(turns);
-    }
+    turns: Arc<Semaphore>,
+    stale_at: Instant,
 }
 
 /// An entry in a local queue. Dropping it leaves the queue.
@@ -81,7 +41,14 @@ pub(crate) struct Waiter<'a> {
     queues: &'a LocalQueues,
     key: &'a Key,
     /// Only `None` during drop.
-    queue: Option<Arc<Queue>>,
+    queue: Option<Arc<Mutex<Queue>>>,
+}
+
+/// The permission to wait on the servers. Dropping it admits the next task.
+#[derive(Debug)]
+pub(crate) struct LocalTurn<'a> {
+    queue: &'a Mutex<Queue>,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl LocalQueues {
@@ -97,9 +64,8 @@ impl LocalQueues {
     /// Joins the queue for `key` without taking a turn yet.
     pub(crate) fn enter<'a>(&'a self, key: &'a Key) -> Waiter<'a> {
         let mut queues = self.by_key.lock();
-        let queue = queues.entry(key.clone()).or_insert_with(|| {
-            Arc::new(Queue { turns: Semaphore::new(self.turns), withheld: Mutex::default() })
-        });
+        let queue =
+            queues.entry(key.clone()).or_insert_with(|| Arc::new(Mutex::new(self.new_queue())));
         Waiter { queues: self, key, queue: Some(Arc::clone(queue)) }
     }
 
@@ -108,49 +74,62 @@ impl LocalQueues {
         let queues = self.by_key.lock();
         queues.get(key).map_or(0, |queue| Arc::strong_count(queue).saturating_sub(1))
     }
+
+    fn new_queue(&self) -> Queue {
+        Queue { turns: Arc::new(Semaphore::new(self.turns)), stale_at: due_after(STALE_AFTER) }
+    }
 }
 
 impl Waiter<'_> {
-    /// Waits for a turn. The caller may send requests while it holds the permit. Cancel safe.
-    pub(crate) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
-        self.queue.as_ref()?.turns.acquire().await.ok()
+    /// Takes a turn if one is free.
+    pub(crate) fn try_turn(&self) -> Option<LocalTurn<'_>> {
+        let queue = self.queue.as_ref()?;
+        let permit = Arc::clone(&queue.lock().turns).try_acquire_owned().ok()?;
+        Some(LocalTurn { queue, _permit: permit })
     }
 
-    /// Like [`turn`](Self::turn), but returns `None` after `limit`.
-    pub(crate) async fn turn_within(&self, limit: Duration) -> Option<SemaphorePermit<'_>> {
+    /// Waits for a turn, and returns `None` if the queue is replaced. On its own, this only suits
+    /// spawned tasks, which are always polled and need no heartbeat. Cancel safe.
+    pub(crate) async fn turn(&self) -> Option<LocalTurn<'_>> {
+        let queue = self.queue.as_ref()?;
+        let turns = Arc::clone(&queue.lock().turns);
+        let permit = turns.acquire_owned().await.ok()?;
+        Some(LocalTurn { queue, _permit: permit })
+    }
+
+    /// Waits for a turn, which must be passed to [`in_turn`]. Returns `None` after `limit`. Cancel safe.
+    pub(crate) async fn turn_within(&self, limit: Duration) -> Option<LocalTurn<'_>> {
         match self.try_turn() {
-            None => timeout(limit, self.turn()).await.ok()?,
+            // Boxed, because every acquisition would otherwise pay for the size of this future.
+            None => Box::pin(timeout(limit, self.turn_in_any_queue())).await.ok()?,
             turn => turn,
         }
     }
 
-    /// Like [`turn_within`](Self::turn_within), for a queue [of waiters](LocalQueues::of_waiters) whose
-    /// limit falls while the servers are busy. The tasks without a turn raise it again, because those
-    /// that have one may no longer be polled.
-    pub(crate) async fn adaptive_turn(
-        &self,
-        limit: Duration,
-        is_busy: impl Fn() -> bool,
-    ) -> Option<SemaphorePermit<'_>> {
+    async fn turn_in_any_queue(&self) -> Option<LocalTurn<'_>> {
         let queue = self.queue.as_ref()?;
-        let mut wait = pin!(self.turn_within(limit));
-        let mut turn = loop {
-            queue.restore_if_due(&is_busy);
-            if let Ok(turn) = timeout(RESTORE_EVERY, &mut wait).await {
-                break turn?;
+        loop {
+            tokio::select! {
+                biased;
+                turn = self.turn() => if turn.is_some() { return turn },
+                () = self.replace_once_stale(queue) => {}
             }
-        };
-        queue.withheld.lock().is_unclaimed = false;
-
-        if Arc::strong_count(queue) > MAX_WAITERS_IF_BUSY && is_busy() {
-            queue.withhold(&mut turn);
         }
-        Some(turn)
     }
 
-    /// Takes a turn if one is free.
-    pub(crate) fn try_turn(&self) -> Option<SemaphorePermit<'_>> {
-        self.queue.as_ref()?.turns.try_acquire().ok()
+    async fn replace_once_stale(&self, queue: &Mutex<Queue>) {
+        loop {
+            let stale_at = queue.lock().stale_at;
+            sleep_until(stale_at).await;
+
+            let mut queue = queue.lock();
+            if queue.stale_at == stale_at {
+                // This wakes the queued tasks in their order. Those that are not polled stay behind.
+                queue.turns.close();
+                *queue = self.queues.new_queue();
+                return;
+            }
+        }
     }
 }
 
@@ -160,6 +139,21 @@ impl Drop for Waiter<'_> {
         // Dropped under the lock, so that the second of two leaving tasks sees the first one gone.
         if self.queue.take().is_some_and(|queue| Arc::strong_count(&queue) == 2) {
             queues.remove(self.key);
+        }
+    }
+}
+
+/// Runs a call's `requests`, and then ends its turn if it has one. Only a turn records heartbeats, because
+/// other calls would hide that all turns are stuck.
+pub(crate) async fn in_turn<T>(
+    turn: Option<LocalTurn<'_>>,
+    mut requests: Pin<&mut impl Future<Output = T>>,
+) -> T {
+    let Some(turn) = turn else { return requests.await };
+    loop {
+        turn.queue.lock().stale_at = due_after(STALE_AFTER);
+        if let Ok(output) = timeout(HEARTBEAT_INTERVAL, &mut requests).await {
+            return output;
         }
     }
 }

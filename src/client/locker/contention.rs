@@ -27,7 +27,6 @@ const MAX_IDENTITY: usize = 128;
 /// A holder may be stuck if it is older than this, and than `STUCK_WAITS` wait timeouts.
 const MIN_STUCK_AGE: Duration = Duration::from_secs(60);
 const STUCK_WAITS: u32 = 4;
-const OWN_LOAD: &str = "this client is overloaded with other calls for the same lock";
 const OWN_ATTEMPT: &str =
     "an earlier attempt of this client may still hold the lock, because a request failed";
 
@@ -60,18 +59,7 @@ fn is_own(stored: &str, own: &[OwnerId]) -> bool {
 /// Otherwise, some node had another owner's key. That counts even if the read fails, as it does
 /// beside a holder whose majority includes a failed node.
 fn may_be_own_load(refusal: &AcquireError, read_error: Option<&AcquireError>) -> bool {
-    refusal.is_overloaded()
-        || !was_sent(refusal)
-        || read_error.is_some_and(AcquireError::is_overloaded)
-}
-
-/// Whether a refusal came from the servers, and not from the client's queue.
-fn was_sent(refusal: &AcquireError) -> bool {
-    refusal
-        .nodes()
-        .into_iter()
-        .flatten()
-        .any(|node| node.outcome != NodeOutcome::Failed(NodeFailure::NotAsked))
+    refusal.is_overloaded() || read_error.is_some_and(AcquireError::is_overloaded)
 }
 
 /// Describes the holder for an error, if it has an identity. Other programs can store any text as that.
@@ -164,7 +152,8 @@ impl Locker {
                 let error = match (read, refusal) {
                     (_, refusal) if !abandoned.is_empty() => as_outage(refusal),
                     (Err(error), _) => self.explain(error, name),
-                    (Ok(_), refusal) => as_overload(refusal),
+                    (Ok(_), AcquireError::Contended(attempt)) => AcquireError::NoQuorum(attempt),
+                    (Ok(_), refusal) => refusal,
                 };
                 return Err(error.waited(self.clock.now().since(called)));
             }
@@ -246,34 +235,13 @@ impl Locker {
     }
 }
 
-/// Turns a refusal that the client's own load may have caused into `NoQuorum`.
-fn as_overload(mut refusal: AcquireError) -> AcquireError {
-    if let AcquireError::Contended(attempt) = &mut refusal {
-        attempt.nodes.explanation.cause = Cause::Crowd;
-    }
-    as_no_quorum(refusal, OWN_LOAD, |outcome| {
-        *outcome == NodeOutcome::Failed(NodeFailure::NotAsked)
-    })
-}
-
 /// Turns a refusal that the client's own attempt may have caused into `NoQuorum`.
 fn as_outage(refusal: AcquireError) -> AcquireError {
-    as_no_quorum(refusal, OWN_ATTEMPT, |outcome| {
-        matches!(outcome, NodeOutcome::Answered(Answer::Taken { .. }))
-    })
-}
-
-/// Reports `cause` in place of the outcomes that it explains.
-fn as_no_quorum(
-    refusal: AcquireError,
-    cause: &str,
-    is_explained: fn(&NodeOutcome) -> bool,
-) -> AcquireError {
     let AcquireError::Contended(mut attempt) = refusal else { return refusal };
     for node in &mut attempt.nodes.reports {
-        if is_explained(&node.outcome) {
-            node.outcome =
-                NodeOutcome::Failed(NodeFailure::Unreachable { cause: cause.to_owned() });
+        if matches!(node.outcome, NodeOutcome::Answered(Answer::Taken { .. })) {
+            let cause = OWN_ATTEMPT.to_owned();
+            node.outcome = NodeOutcome::Failed(NodeFailure::Unreachable { cause });
         }
     }
     AcquireError::NoQuorum(attempt)

@@ -217,6 +217,18 @@ async fn calls_that_time_out_in_the_clients_queue_name_the_overload() {
 
 #[tokio::test]
 #[ignore = "slow"]
+async fn waiters_that_are_not_polled_do_not_block_a_free_lock() {
+    let (_server, locker) = start().await;
+    let guard = locker.acquire("a").await.unwrap();
+    let mut idle = Box::pin(join_all((0..200).map(|_| locker.acquire("a"))));
+    assert!(timeout(SECOND / 10, &mut idle).await.is_err());
+
+    guard.release().await.unwrap();
+    drop(timeout(LIMIT, locker.acquire("a")).await.unwrap().unwrap());
+}
+
+#[tokio::test]
+#[ignore = "slow"]
 async fn call_that_names_the_overload_has_not_run() {
     let (server, locker) = start().await;
     let proxy = Proxy::start(server.port());

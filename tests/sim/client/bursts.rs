@@ -188,9 +188,7 @@ async fn try_run_does_not_skip_a_free_lock_beside_unpolled_calls() {
     }
     sleep(SECS(1)).await;
     let impatient = locker.with_options(LockOptions::new().wait_timeout(MS(0)));
-    let error = impatient.try_run("r", succeed).await.unwrap_err();
-    assert!(error.to_string().contains("overloaded"), "{error}");
-    assert_eq!(locker.try_run("r", succeed).await, Ok(Some(7)));
+    assert_eq!(impatient.try_run("r", succeed).await, Ok(Some(7)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -221,16 +219,4 @@ async fn waiters_on_many_semaphores_do_not_delay_a_read() {
         _ = waiters => panic!("the waits have ended"),
         holder = read => assert_eq!(holder, Ok(Ok(None))),
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn try_run_that_its_own_crowd_keeps_from_the_nodes_is_overloaded() {
-    let cluster = new_cluster(1);
-    let (_, locker) =
-        process_with(&cluster, new_fleet().max_in_flight(16).wait_timeout(MS(0))).await;
-    let results = join_all((0..500).map(|_| locker.try_run("r", succeed))).await;
-
-    let errors = results.into_iter().filter_map(Result::err);
-    let crowded: Vec<_> = errors.filter(|error| error.to_string().contains("same lock")).collect();
-    assert!(!crowded.is_empty() && crowded.iter().all(quorumlock::RunError::is_overloaded));
 }

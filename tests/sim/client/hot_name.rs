@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use quorumlock::{LockGuard, LockOptions, Locker, RunError, sim::SimCluster};
 use tokio::{
     task::JoinSet,
@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use crate::{
-    fixture::{connect, new_cluster},
+    fixture::{connect, new_cluster, succeed, two_clients},
     support::timing::{HOUR, MS, SECS},
 };
 
@@ -166,8 +166,9 @@ async fn client_after_a_stall() -> (Locker, Locker, LockGuard) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn few_waiters_queue_on_busy_servers_and_all_keep_their_order() {
-    let (locker, holder, guard) = client_after_a_stall().await;
+async fn eight_waiters_queue_on_the_servers_and_all_keep_their_order() {
+    let (_cluster, locker, holder) = two_clients(1).await;
+    let guard = holder.acquire("hot").await.unwrap();
     let on_servers = async || holder.holders_with_prefix("hot").await.unwrap()[0].1.waiters();
 
     let order = AtomicUsize::new(0);
@@ -178,12 +179,8 @@ async fn few_waiters_queue_on_busy_servers_and_all_keep_their_order() {
         guard.release().await.unwrap();
     }));
     let count = async {
-        sleep(SECS(2)).await;
+        sleep(SECS(15)).await;
         assert_eq!(on_servers().await, Some(8));
-        // The overload is remembered for 5 s.
-        sleep(SECS(13)).await;
-        let waiters = on_servers().await.unwrap();
-        assert!((16..=20).contains(&waiters), "{waiters}");
         drop(guard);
     };
     tokio::join!(waiters, count);
@@ -204,28 +201,39 @@ async fn waiter_that_gets_no_turn_on_busy_servers_names_the_overload() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiters_that_are_not_polled_do_not_keep_the_limit_low() {
-    let (locker, _holder, guard) = client_after_a_stall().await;
-    let mut idle = Box::pin(join_all((0..99).map(|_| locker.acquire("hot"))));
+async fn waiters_that_are_not_polled_do_not_block_a_free_lock() {
+    let (_cluster, locker, holder) = two_clients(1).await;
+    let guard = holder.acquire("hot").await.unwrap();
+    let mut idle = Box::pin(join_all((0..200).map(|_| locker.acquire("hot"))));
     assert!(timeout(MS(300), &mut idle).await.is_err());
 
+    // Their positions on the server have expired by then.
+    sleep(SECS(7)).await;
+    guard.release().await.unwrap();
+    let impatient = locker.with_options(LockOptions::new().wait_timeout(MS(100)));
+    drop(impatient.acquire("hot").await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn tries_do_not_hide_that_no_waiter_is_polled() {
+    let (_cluster, locker, holder) = two_clients(1).await;
+    let guard = holder.acquire("hot").await.unwrap();
+    let mut idle = Box::pin(join_all((0..8).map(|_| locker.acquire("hot"))));
+    assert!(timeout(MS(300), &mut idle).await.is_err());
+
+    let tries = async {
+        loop {
+            locker.try_run("hot", succeed).await.unwrap();
+            sleep(SECS(1)).await;
+        }
+    };
     let release = async {
         sleep(SECS(7)).await;
         drop(guard);
     };
     let waiter = locker.with_options(LockOptions::new().wait_timeout(SECS(8)));
-    drop(tokio::join!(waiter.acquire("hot"), release).0.unwrap());
-}
-
-#[tokio::test(start_paused = true)]
-async fn short_waits_raise_the_limit_too() {
-    let (locker, _holder, guard) = client_after_a_stall().await;
-    let mut idle = Box::pin(join_all((0..10).map(|_| locker.acquire("hot"))));
-    assert!(timeout(MS(300), &mut idle).await.is_err());
-    sleep(SECS(7)).await;
-    guard.release().await.unwrap();
-
-    let impatient = locker.with_options(LockOptions::new().wait_timeout(MS(500)));
-    let retries = async { while impatient.acquire("hot").await.is_err() {} };
-    timeout(SECS(10), retries).await.unwrap();
+    tokio::select! {
+        () = tries => unreachable!(),
+        (result, ()) = join(waiter.acquire("hot"), release) => drop(result.unwrap()),
+    }
 }

@@ -58,10 +58,12 @@ async fn service_recovers_from_a_stall() {
 
 #[tokio::test(start_paused = true)]
 async fn service_recovers_from_a_spike() {
-    let (_cluster, clients) = slow_cluster(1, 20).await;
-    let mut load = Load::new(clients, Call::Run, SECS(1)).await;
-    load.offer(10 * CAPACITY, 3).await;
-    assert_recovery(&mut load).await;
+    for call in [Call::Run, Call::TryAcquire] {
+        let (_cluster, clients) = slow_cluster(1, 20).await;
+        let mut load = Load::new(clients, call, SECS(1)).await;
+        load.offer(10 * CAPACITY, 3).await;
+        assert_recovery(&mut load).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -309,6 +311,27 @@ async fn short_waits_outlast_the_opening_of_the_window() {
         let locker = waiting(&locker, MS(wait));
         let results = join_all((0..calls).map(async |n| locker.acquire(&format!("r{n}")).await));
         assert!(results.await.iter().all(Result::is_ok), "{round_trip} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn burst_of_tries_outlasts_the_opening_of_the_window() {
+    let cluster = new_cluster(3);
+    let (process, locker) = process(&cluster).await;
+    set_round_trip(&cluster, &process, 100);
+    let results = join_all((0..1_000).map(async |n| locker.try_acquire(&format!("r{n}")).await));
+    assert_eq!(results.await.iter().filter(|result| result.is_err()).count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn tries_on_frozen_nodes_fail_promptly_and_report_no_holder() {
+    let cluster = new_cluster(3);
+    let locker = connect(&cluster).await;
+    (0..3).for_each(|node| cluster.freeze(node));
+
+    for (result, took) in join_all((0..300).map(|_| timed(locker.try_acquire("r")))).await {
+        let error = result.unwrap_err();
+        assert!(error.is_no_quorum() && took <= MS(400), "{error} after {took:?}");
     }
 }
 

@@ -32,7 +32,7 @@ pub(crate) enum Kind {
     Poll,
     /// A step of a call that has a lock or a ticket.
     Step,
-    /// A read, or a semaphore's search.
+    /// A read, a semaphore's search, or `try_acquire`.
     Lookup,
     /// An attempt of an election, a scheduled job or a caller that has another lock.
     Urgent,

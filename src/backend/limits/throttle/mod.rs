@@ -5,7 +5,7 @@
 //! 2. Each request carries a [`Share`] of that slot to its node's driver, which [measures](path) the reply.
 //! 3. Once a majority has replied, the slot is free again, and the [`window`] adapts.
 //!
-//! Renewals, releases and `try_acquire` never wait here. Mutual exclusion does not depend on this module.
+//! Renewals and releases never wait here. Mutual exclusion does not depend on this module.
 
 mod path;
 mod window;
@@ -188,14 +188,6 @@ impl Throttle {
     /// Whether a reply has recently been late.
     pub(crate) fn is_congested(&self) -> bool {
         self.0.state.lock().gate.window.is_congested(Instant::now())
-    }
-
-    /// Whether the replies of a majority are delayed, although they may not be late yet.
-    #[cfg(any(feature = "etcd", feature = "postgres"))]
-    pub(crate) fn is_delayed(&self) -> bool {
-        let now = Instant::now();
-        let delayed = self.0.paths.iter().filter(|path| path.lock().is_delayed(now));
-        delayed.count() >= quorum(self.0.paths.len())
     }
 
     /// The failure of a request that got no slot.

@@ -129,18 +129,6 @@ impl Path {
         sample.is_late().then_some(sample)
     }
 
-    /// Whether recent rounds took longer than they do on an idle system.
-    #[cfg(any(feature = "etcd", feature = "postgres"))]
-    pub(super) fn is_delayed(&self, now: Instant) -> bool {
-        if self.round_began.is_none_or(|at| now.duration_since(at) >= REMEMBER_FOR) {
-            return false;
-        }
-
-        let fastest = self.fastest.unwrap_or_default();
-        let round_trip = self.longer.unwrap_or(fastest);
-        fastest.saturating_add(self.usual_delay) > round_trip.saturating_add(MIN_DELAY.max(fastest))
-    }
-
     fn sample(&self, latency: Duration, fastest: Duration, max_delay: Duration) -> Sample {
         let round_trip = self.longer.unwrap_or(fastest);
         // The jitter of a distant node is larger too.

@@ -187,15 +187,6 @@ fn reply_that_a_prompt_one_has_overtaken_is_not_late() {
     assert_eq!([is_late(10, 12), is_late(0, 2_000), is_late(20, 2_020)], [false, false, true]);
 }
 
-#[test]
-#[cfg(any(feature = "etcd", feature = "postgres"))]
-fn delay_is_forgotten_while_the_client_is_idle() {
-    let (mut path, start) = (Path::new(LIMITS), Instant::now());
-    path.answered(start, start + MS(2), MAX_DELAY);
-    path.answered(start + MS(10), start + MS(410), MAX_DELAY);
-    assert!(path.is_delayed(start + MS(1_000)) && !path.is_delayed(start + MS(6_000)));
-}
-
 /// A queue whose callers are numbered by their arrival.
 struct Callers {
     queue: Queue<()>,

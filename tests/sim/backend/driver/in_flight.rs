@@ -1,37 +1,28 @@
 //! The limit on requests in flight, and how callers share it.
 
-use std::time::Duration;
-
 use futures::{StreamExt, future::join_all, stream};
-use quorumlock::{AcquireError, LockGuard, Locker, NodeFailure, RunError};
+use quorumlock::{LockGuard, Locker};
 use tokio::time::{sleep, timeout};
 
 use crate::{
     fixture::{
-        KEY, ONE_WAY, connect, failed, impatient, new_cluster, new_fleet, no_quorum, pass,
-        process_with, set_round_trip, timed,
+        KEY, connect, impatient, new_cluster, new_fleet, process_with, set_round_trip, timed,
     },
     support::timing::MS,
 };
 
 #[tokio::test(start_paused = true)]
-async fn requests_beyond_the_in_flight_limit_fail_immediately() {
+async fn try_beyond_the_in_flight_limit_waits_for_its_turn() {
     let cluster = new_cluster(3);
-    let locker =
-        impatient().sim_client(&cluster.client()).max_in_flight(4).connect().await.unwrap();
-    (0..3).for_each(|node| cluster.freeze(node));
-    let four = join_all(["a", "b", "c", "d"].map(|name| locker.try_acquire(name)));
-    let fifth = async {
-        pass(ONE_WAY).await;
-        timed(locker.try_acquire("one too many")).await
-    };
-    let (four, (fifth, took)) = tokio::join!(four, fifth);
-    assert!(four.iter().all(|attempt| attempt.as_ref().is_err_and(AcquireError::is_no_quorum)));
-    let error = fifth.unwrap_err();
-    assert!(failed(no_quorum(&error), &NodeFailure::Overloaded { in_flight: 4 }).len() >= 2);
-    assert!(error.is_overloaded() && RunError::Acquire(error).is_overloaded());
-    assert!(!four.iter().any(|attempt| attempt.as_ref().is_err_and(AcquireError::is_overloaded)));
-    assert_eq!(took, Duration::ZERO);
+    let (process, locker) = process_with(&cluster, new_fleet().max_in_flight(4)).await;
+    set_round_trip(&cluster, &process, 20);
+
+    // Attempts use half of the limit.
+    let tries = ["a", "b", "c", "d"].map(async |name| timed(locker.try_acquire(name)).await);
+    let tries = join_all(tries).await;
+    assert!(tries.iter().all(|(result, _)| result.is_ok()));
+    let took: Vec<_> = tries.iter().map(|(_, took)| *took).collect();
+    assert_eq!(took, [MS(20), MS(20), MS(40), MS(40)]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -95,14 +95,19 @@ async fn youngest_call_replaces_a_cancelled_one_with_its_own_identity() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn few_calls_do_not_wait_for_each_other() {
+async fn overlapping_skips_take_at_most_twice_as_long() {
     let (cluster, locker) = distant_client(3).await;
     let _held = connect(&cluster).await.acquire("r").await.unwrap();
     let calls = (0..50).map(async |number| {
         sleep(MS(10 * number)).await;
         timed(locker.try_run("r", succeed)).await
     });
-    assert_eq!(join_all(calls).await, vec![(Ok(None), MS(2 * ROUND_TRIP)); 50]);
+    let skips = join_all(calls).await;
+
+    // A skip takes an attempt and a read.
+    let alone = MS(2 * ROUND_TRIP);
+    assert_eq!(skips[0], (Ok(None), alone));
+    assert!(skips.iter().all(|(result, took)| *result == Ok(None) && *took <= 2 * alone));
 }
 
 #[tokio::test(start_paused = true)]

@@ -19,7 +19,7 @@
 //!   and `sqlite` feature, respectively.
 //!
 //! If you implement your own check, it must be atomic with the write. See
-//! [Checking a token](crate::guarantees#checking-a-token) for the other requirements.
+//! "Checking a token" in `docs/fencing.md` for the other requirements.
 //!
 #![doc = include_str!("sql.md")]
 

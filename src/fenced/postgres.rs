@@ -7,7 +7,7 @@
 //! fence.
 //!
 //! With sqlx, use `fenced::sqlx`. With any other driver, execute [`ENFORCE`](super::sql::ENFORCE) directly.
-//! [Checking a token](crate::guarantees#checking-a-token) shows how to store the fence in your own table instead.
+//! "Checking a token" in `docs/fencing.md` shows how to store the fence in your own table instead.
 
 pub use tokio_postgres;
 

@@ -2,7 +2,15 @@
 //! workload and the checker, and `deployments` has the servers and their faults.
 //!
 //! Run `cargo test --all-features --test chaos`, optionally with the variables in `settings.rs`.
-//! The same executable also runs as the clients.
+//! The same executable also runs as the clients. On real servers, a seed repeats only the plan.
+//!
+//! Diagnose every violation. Fix one that contradicts the guarantees, and count the others in
+//! `findings.md`. Keep one small history per limit in `failures`. It must fail exactly while its seed
+//! is listed in the findings.
+//!
+//! A client that has to wait for a core records that as a stall, which excuses outages. A schedule
+//! with many such stalls is inconclusive and is repeated. A search of at least 1,000 simulated
+//! schedules or 30 minutes fails if a fault or an outcome never occurred.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,5 +1,11 @@
 //! Mutation tests: each mutant in `rules/` breaks one rule, and its test in `killers.toml` must detect that.
 //!
+//! Every safety rule needs a mutant, in the file of its module. That includes rules against a lost lock,
+//! a repeated or lost job, a hang or a leaked secret. A message, a metric or a tuning constant needs only
+//! a test. If the mutant can break exclusion or token order on Redis, set its `invariant` to a row of
+//! `docs/audit.md`, and choose a test that states that rule. The test may be slow only if the mutant sets
+//! `keeps_exclusion`. Update the pattern when you change the code that it matches.
+//!
 //! Run `cargo test --all-features --test mutants`, optionally with these variables:
 //!
 //! | Variable | Effect |

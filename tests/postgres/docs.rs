@@ -1,9 +1,9 @@
-//! The SQL in `docs/guarantees.md` and in the documentation of `fenced` is the SQL that is tested.
+//! The SQL in `docs/fencing.md` and in the documentation of `fenced` is the SQL that is tested.
 
 use quorumlock::fenced::postgres::{CHECK, MIGRATION};
 
 const DOCS: &str =
-    concat!(include_str!("../../docs/guarantees.md"), include_str!("../../src/fenced/sql.md"));
+    concat!(include_str!("../../docs/fencing.md"), include_str!("../../src/fenced/sql.md"));
 
 /// The only block of SQL in the docs that begins with these words.
 #[track_caller]

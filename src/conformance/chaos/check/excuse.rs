@@ -55,11 +55,12 @@ impl Excuse {
         Self::OldAcl,
     ];
 
-    /// Returns the path of a page in `docs`, and the quotation from it that permits the violation.
+    /// Returns the path of a page, relative to `docs`, and the quotation from it that permits the violation.
     /// A test checks that the page contains the quotation.
     pub fn sentence(self) -> (&'static str, &'static str) {
         let guarantees = |words| ("guarantees.md", words);
         let jobs = |words| ("jobs.md", words);
+        let tickets = |words| ("../src/types/ticket.md", words);
         match self {
             Self::ClockJump => {
                 guarantees("No node's wall clock jumps forward by more than the drift allowance.")
@@ -86,10 +87,10 @@ impl Excuse {
                 guarantees("The node had not granted the lock to this holder.")
             }
             Self::Outage => guarantees("Once faults and quarantine have ended"),
-            Self::Quarantine => guarantees("A node that may have lost data no longer counts."),
-            Self::RevivedTicket => guarantees("A used ticket can become valid again after"),
+            Self::Quarantine => tickets("A node that may have lost data no longer counts."),
+            Self::RevivedTicket => tickets("A used ticket can become valid again after"),
             Self::UndoneTooLate => {
-                guarantees("cannot roll back the unfinished call within one TTL")
+                tickets("cannot roll back the unfinished call within one TTL")
             }
             Self::LostRecords => jobs("All nodes lose the record, or a failover promotes a server"),
             Self::UnreadRecords => {

@@ -52,7 +52,7 @@ pub(crate) fn render(totals: &BTreeMap<String, Total>, findings: &str) -> String
 <!-- Generated as \"Releasing\" in CONTRIBUTING.md describes. Edit tests/chaos/page.rs instead. -->
 
 The fault search kills, pauses and partitions servers and clients while they contend for locks, and then checks their history against the [guarantees](guarantees.md).
-The published searches ran {schedules} *schedules*, of which {real} used real servers, and found {violations}. [Findings](#findings) gives the cause of every known violation that can still occur.
+The published searches ran {schedules} *schedules*, of which {real} used real servers, and found {violations}.
 That count omits what the manual allows during a fault. Besides [second holders](#faults-that-gave-two-holders), the checker excused {excused} on real servers.
 A search cannot prove that no bug remains, and this one covers no hosted service, so [verify your own deployment](operations.md#verifying-a-deployment).
 
@@ -62,8 +62,7 @@ A search cannot prove that no bug remains, and this one covers no hosted service
 |---|--:|--:|--:|--:|--:|--:|
 {deployments}
 {versions}
-In a release, each deployment must meet every kind of fault that it declares at least once. With a released client, it runs only one schedule. Simulated minutes are virtual.
-A grant is contended if another client requested the lock while it was held. Kills are the crashes of servers and clients, without those that are part of another fault. Schedules whose clients were starved of CPU count only if they failed.
+Each deployment must meet every kind of fault that it declares. Simulated minutes are virtual, and schedules whose clients were starved of CPU count only if they failed.
 
 ## Findings
 
@@ -72,10 +71,8 @@ A violation of exclusion, token order, the ledger, tickets or jobs blocks a rele
 {findings}
 ## The ledger
 
-The clients also move money between accounts, by a separate read and write under the lock, behind a [fence](guarantees.md#pauses-and-fencing-tokens). At the end, the total must be unchanged and every acknowledged transfer stored exactly once. This check has no excuses, even for clock jumps and forced releases, and a failure counts as a violation. The ledger's own storage meets no fault.
-It covered {transfers} transfers, and skips the schedules with a fault that lets tokens repeat: the restore of an etcd snapshot, and a restart under `trust_durability` that hides an eviction.
-
-On each real deployment, one schedule freezes a holder between its read and its write until the lock has passed on. On Consul, Kubernetes and ZooKeeper, the holder instead waits while its lock is freed. The fence must reject that write.
+The clients also move money between accounts, by a separate read and write behind a [fence](fencing.md). The total must stay unchanged, and every acknowledged transfer be stored exactly once, even after clock jumps and forced releases. On each real deployment, one holder writes after its lock has passed on, which the fence must reject.
+This covered {transfers} transfers. It skips two faults that let tokens repeat: the restore of an etcd snapshot, and an eviction that `trust_durability` hides.
 
 ## Faults that gave two holders
 
@@ -86,18 +83,16 @@ The search also injects faults that break the [assumptions](guarantees.md#mutual
 {causes}
 ## Detection rates
 
-The checker excuses whatever the manual allows during a fault, which could hide a bug. To measure that, single violations are planted at random moments of the same histories, before their faults end. The checker reported these shares:
+An excuse could hide a bug, so single violations are planted in the same histories. The checker reported these shares, and the others coincided with a fault that allows them:
 
 | Planted violation | Real servers | Simulated servers |
 |---|--:|--:|
 {rates}
-The others coincided with a fault that allows them. For example, a lock may expire after a stall of half its TTL, and a free lock may be refused while clients reconnect.
-
 ## A quorum under faults
 
 ![The holders of each lock over time, with the faults as bands](chaos-timeline.svg)
 
-This is one run of [`docker/chaos`](../docker/README.md#chaos-tests) on five containers. Below the faults, the summary marks any overlap in red, and labels the outages. The other rows show the holders of each lock, with one colour per client, and when each client could acquire a free lock.
+This is one run of [`docker/chaos`](../docker/README.md#chaos-tests) on five containers. Each client has one colour, and an overlap would be red.
 "
     )
 }

@@ -11,7 +11,7 @@ use std::{
 pub struct JobStatus {
     /// The job's name.
     pub name: String,
-    /// The most recently deployed schedule. Clients older than 0.1.3 do not store it.
+    /// The most recently deployed schedule, if the job's record has one.
     pub schedule: Option<String>,
     /// The time of a pending retry or else the next scheduled time, unless the job is paused. It is
     /// in the past if no replica has handled it, because a run is in progress or waiting for its
@@ -53,7 +53,7 @@ pub enum JobOutcome {
     Failed,
     /// The replica crashed, lost the lock or cancelled the job.
     Interrupted,
-    /// A client older than 0.1.3 started the attempt.
+    /// The job's record has no outcome for the attempt.
     Unknown,
 }
 

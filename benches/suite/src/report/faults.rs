@@ -11,13 +11,10 @@ const PUBLISHED: [Kind; 2] = [Kind::Ours, Kind::Rslock];
 const NOTABLE_OUTAGE_SECONDS: f64 = 1.0;
 
 const ABOUT: &str = "\
-`benches/run faults`: in each trial, the libraries share one or three real servers on loopback, with a TTL of 10 s. \
-Each is used as its documentation recommends, and cancels its work when a renewal fails: quorumlock with `run`, which renews every 3.3 s, and rslock with `using`, which renews after 9.4 s. \
-A holder reads a counter, and writes it 6 s later, which is before rslock's first renewal could reveal a fault. In between, the fault occurs and a new client requests the same lock. \
-One more trial has no fault, but its work takes 12 s. Each client has one thread, and is frozen by blocking that thread.";
-
-const FENCE: &str = "\
-Only quorumlock issues fencing tokens. A trial fails unless each later holder has a larger one. The same reads and writes also go to a second counter in the benchmark's memory, whose fence rejects a token that is lower than an earlier one. A rejected update is not lost, because its holder gets an error. [`docker/chaos`](../docker/README.md#chaos-tests) tests a fence on a real server.";
+`benches/run faults`: the libraries share real servers, with default settings and a TTL of 10 s. \
+quorumlock uses `run` and rslock `using`, and both cancel their work when a renewal fails. \
+A holder reads a counter, and writes it 6 s later, which is before rslock's first renewal. In between, the fault occurs and a new client requests the lock. \
+The same reads and writes also go to a fenced counter, which rejects a stale token with an error. rslock has no token.";
 
 const THIRD_LIBRARY: &str = "\
 distributed-lock-redis runs with `lost_token`, its default timeouts, scaled from its TTL of 30 s, and our retry loop, because it does not wait. \
@@ -27,12 +24,12 @@ pub fn section(data: &Dataset) -> Option<String> {
     let trials = data.of(NAME).next()?.samples.len();
     let legend = format!(
         "Each cell covers {trials} trials, and shows **the trials with two clients in the critical section / the lost updates / the lost updates behind a fence / the failed updates / the longest outage**. \
-         An update fails if it is cancelled, or if it waits for {} s. The outage is the longest wait for a free lock. Under contention, it is the longest wait for that lock, which the end of the trial cuts short. \
-         A row is omitted if all its counts are 0 and its outages are below {NOTABLE_OUTAGE_SECONDS} s.",
+         An update fails if it is cancelled, or waits for {} s. The outage is the longest wait for a free or contended lock. \
+         Faults without harm or an outage of {NOTABLE_OUTAGE_SECONDS} s are omitted.",
         LIMIT.as_secs()
     );
     let table = table(data, &PUBLISHED, |row| is_notable(data, row))?;
-    Some([ABOUT, &legend, &table, FENCE].join("\n\n"))
+    Some([ABOUT, &legend, &table].join("\n\n"))
 }
 
 /// Returns every row for every library.

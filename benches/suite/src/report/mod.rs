@@ -27,11 +27,9 @@ const HEAD: &str = "\
 
 <!-- Written by benches/run; change benches/suite/src/report instead. -->
 
-A *pair* is one acquisition and release, with one `.await` in between. Unless stated, quorumlock's pair is `run`, which is fenced and renewed, with a new name each time.
-`acquire` stands for the unfenced `acquire` and `release` on a reused name, and rslock for its `acquire` and `release`, which issue no token.
+A *pair* is one acquisition and release. quorumlock's pair is the fenced and renewed `run` on a new name, or the unfenced `acquire` on a reused one. rslock's pair has no token.
 
-Clients and servers share [a machine](#method), so ratios are more meaningful than absolute figures. A column headed *× name* divides quorumlock's result by that alternative's.
-Figures are medians. Ratios and the first table add the range over all rounds, and show only that range if it is more than twofold.";
+Clients and servers share [a machine](#method), so ratios are more meaningful than absolute figures. A column headed *× name* divides quorumlock's result by that alternative's. Figures are medians, with the range over all rounds in parentheses, or only that range if it is more than twofold.";
 
 /// Returns every table that was measured, including those that the page omits.
 pub fn all_tables(data: &Dataset) -> Vec<String> {
@@ -89,11 +87,9 @@ fn method(data: &Dataset, runs: &[Run]) -> String {
     let all = crate::SCENARIOS.len();
     let mut text = format!(
         "These results cover {measured} of the {all} scenarios of `benches/run`, and took \
-         {minutes:.0} minutes in Cargo's default release profile. Except for \
-         contending clients, they use a multi-threaded runtime. Results are medians of alternating \
-         rounds, which `{FILE}` lists; `timeline` has one round per run. The command prints \
-         further tables, including instruction counts, a third library and a comparison \
-         with the previous release."
+         {minutes:.0} minutes in Cargo's default release profile. Except for contending clients, \
+         they use a multi-threaded runtime. `{FILE}` lists the alternating rounds. The command prints \
+         further tables, such as bursts, instruction counts and a comparison with the previous release."
     );
     if !repeated.is_empty() {
         let names = Vec::from_iter(repeated).join(", ");

@@ -56,13 +56,11 @@ const CONTENTION: &[Column] = &[
 pub const OVERLOAD: Table = Table {
     scenarios: &[overload::NAME],
     title: "Overload",
-    about: "50 clients with default settings start pairs on new names at a steady rate, whether or not \
-         earlier ones have ended, and give up on each after 1 s. A proxy slows each of three servers to \
-         150 µs per command argument, so that they are the limit. The figures are the pairs that \
-         succeed per second, after 4 s of that load. quorumlock's requests have more arguments than \
-         rslock's, because they also fence and queue. In the rows for one name, each holder works for \
-         20 ms, and only calls whose work completes count, so fewer than 50 can succeed per second. \
-         rslock's attempts there run in tasks of their own, because a cancelled one would keep its keys.",
+    about: "50 clients with default settings start pairs on new names at a steady rate, and give up \
+         on each after 1 s. A proxy slows each of three servers to 150 µs per command argument; \
+         quorumlock sends more of those, because it also fences and queues. The figures are the \
+         pairs that complete per second after 4 s of that load. On one name, each holder works for \
+         20 ms, which allows fewer than 50.",
     columns: &[
         Named("quorumlock", overload::SERVED, OURS),
         Named("rslock", overload::SERVED, RSLOCK),
@@ -74,11 +72,9 @@ pub const PUBLISHED: &[Table] = &[
     Table {
         scenarios: &[network::NAME],
         title: "On a network",
-        about: "a delay proxy gives each node a round trip of 1 ms, unless stated. The ratios compare \
-             pairs per second. Two columns compare equal work: `acquire` with rslock, and `run` with \
-             rslock plus the `INCR` that a user would add for a token. Such a counter is not safe on \
-             a quorum, because one node holds it and can lose it. \
-             quorumlock waits for the nearest majority, and rslock for every node.",
+        about: "pairs per second, with a round trip of 1 ms unless stated. The last column adds the \
+             `INCR` that rslock would need for a token, although one node holds that counter and can \
+             lose it. quorumlock waits for the nearest majority, and rslock for every node.",
         columns: &[
             RUN_VERSUS_RSLOCK,
             ACQUIRE_VERSUS_RSLOCK,
@@ -88,18 +84,42 @@ pub const PUBLISHED: &[Table] = &[
     Table {
         scenarios: &[failing::NAME],
         title: "Node failures",
-        about: "pair latency with a 1 ms round trip, after the failure has been detected. A slow node has 20 ms. A node that is down no longer competes for the cores.",
+        about: "pair latency with a 1 ms round trip, after the failure has been detected. A slow node has 20 ms.",
         columns: &[Ours(P50), OwnRatio(failing::P50_OVER_HEALTHY), Of(P50, RSLOCK)],
     },
     Table {
         scenarios: &[network::NAME],
         title: "Contention",
-        about: "each contender is a process that calls `acquire`, holds the lock for 1 ms, and requests \
-             it again. The round trip is 1 ms. A release hands the lock to the next waiter, whereas \
-             rslock's waiters retry after a random delay. Waits are cut off when the run ends, which \
-             understates starvation. On loopback, rslock can have the higher throughput.",
+        about: "each contender is a process that holds the lock for 1 ms, and requests it again. The \
+             round trip is 1 ms; on loopback, rslock can have the higher throughput. Waits are cut off \
+             when the run ends, which understates starvation.",
         columns: CONTENTION,
     },
+    Table {
+        scenarios: &[latency::NAME, uncontended::NAME],
+        title: "Loopback and server CPU",
+        about: "without network delay, a pair measures CPU time. A client with one task cannot batch \
+             its calls. The servers' CPU time per pair, for which lower is better, excludes the expiry \
+             of a quorum's token counters.",
+        columns: &[
+            Ours(PAIRS),
+            RUN_VERSUS_RSLOCK,
+            ACQUIRE_VERSUS_RSLOCK,
+            Ratio("server CPU, `run` × rslock", SERVER_CPU, OURS, RSLOCK),
+        ],
+    },
+    Table {
+        scenarios: &[round_trips::NAME],
+        title: "Round trips per call",
+        about: "free locks on one Redis server, timed with a round trip of 40 ms. The figures exclude \
+             the TCP handshake and, unless stated, the release. A new client inspects the server \
+             before its first lock, so keep one client per process.",
+        columns: &[Named("quorumlock", ROUND_TRIPS, OURS), Named("rslock", ROUND_TRIPS, RSLOCK)],
+    },
+];
+
+/// The tables that a run only prints.
+pub const PRINTED: &[Table] = &[
     Table {
         scenarios: &[latency::NAME],
         title: "One task on loopback",
@@ -112,30 +132,6 @@ pub const PUBLISHED: &[Table] = &[
             ACQUIRE_VERSUS_RSLOCK,
             Ratio("`acquire` with `runtime(handle)` × rslock", PAIRS, ON_RUNTIME, RSLOCK),
         ],
-    },
-    Table {
-        scenarios: &[uncontended::NAME],
-        title: "Many tasks on loopback, and server CPU",
-        about: "without network delay, a pair measures CPU time. The tasks are spread evenly over the \
-             clients, and a client with one task cannot batch its calls. Ratios compare pairs per second \
-             or the servers' CPU time per pair, for which lower is better. On a quorum, a round ends \
-             before its token counters expire, so it excludes that CPU time.",
-        columns: &[
-            Ours(PAIRS),
-            RUN_VERSUS_RSLOCK,
-            ACQUIRE_VERSUS_RSLOCK,
-            Ours(SERVER_CPU),
-            Ratio("server CPU, `run` × rslock", SERVER_CPU, OURS, RSLOCK),
-            Ratio("server CPU, `acquire` × rslock", SERVER_CPU, ACQUIRE, RSLOCK),
-        ],
-    },
-    Table {
-        scenarios: &[round_trips::NAME],
-        title: "Round trips per call",
-        about: "free locks on one Redis server, timed with a round trip of 40 ms. The figures exclude \
-             the TCP handshake and, unless stated, the release. A new client inspects the server \
-             before its first lock, so keep one client per process.",
-        columns: &[Named("quorumlock", ROUND_TRIPS, OURS), Named("rslock", ROUND_TRIPS, RSLOCK)],
     },
     Table {
         scenarios: &[bursts::NAME],
@@ -151,10 +147,12 @@ pub const PUBLISHED: &[Table] = &[
             Ours(bursts::ERRORS),
         ],
     },
-];
-
-/// The tables that a run only prints.
-pub const PRINTED: &[Table] = &[
+    Table {
+        scenarios: &[uncontended::NAME],
+        title: "Server CPU",
+        about: "the servers' CPU time per pair on loopback.",
+        columns: &[Ours(SERVER_CPU), Ratio("`acquire` × rslock", SERVER_CPU, ACQUIRE, RSLOCK)],
+    },
     Table {
         scenarios: &[network::NAME, uncontended::NAME],
         title: "The previous release",

@@ -89,9 +89,7 @@ impl Excuse {
             Self::Outage => guarantees("Once faults and quarantine have ended"),
             Self::Quarantine => tickets("A node that may have lost data no longer counts."),
             Self::RevivedTicket => tickets("A used ticket can become valid again after"),
-            Self::UndoneTooLate => {
-                tickets("cannot roll back the unfinished call within one TTL")
-            }
+            Self::UndoneTooLate => tickets("cannot roll back the unfinished call within one TTL"),
             Self::LostRecords => jobs("All nodes lose the record, or a failover promotes a server"),
             Self::UnreadRecords => {
                 jobs("A majority of nodes lacks the record, and the other nodes")

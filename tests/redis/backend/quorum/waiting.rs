@@ -143,7 +143,7 @@ async fn local_waiters_acquire_in_order_with_two_operations_each() {
     let grants = || fleet.iter().map(|server| server.calls("zpopmin")).sum::<u64>();
     let waiting: Vec<_> = (0..WAITERS).map(|number| pass_on(&waiter, number, &acquired)).collect();
     // The remaining waiters queue locally.
-    all_wait(&fleet, 100).await;
+    all_wait(&fleet, 8).await;
     let before = grants();
     held.release().await.unwrap();
     for task in waiting {

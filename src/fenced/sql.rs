@@ -44,5 +44,4 @@ WHERE current_setting('idle_in_transaction_session_timeout')::interval NOT BETWE
 
 /// The advice for a check that is blocked.
 #[cfg(any(feature = "postgres", feature = "sqlx"))]
-pub(super) const IDLE_REMEDY: &str =
-    "start every fenced transaction with `begin`, or set idle_in_transaction_session_timeout";
+pub(super) const IDLE_REMEDY: &str = "PostgreSQL ends it once it is idle for 30 s if it started with `begin`; otherwise, set idle_in_transaction_session_timeout";

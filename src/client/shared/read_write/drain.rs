@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use futures::{FutureExt, StreamExt, future::try_join_all, stream};
+use futures::{StreamExt, future::try_join_all, stream::FuturesUnordered};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     client::{locker::Locker, slots::Slots},
@@ -20,9 +21,21 @@ impl Locker {
     /// Passes through the free slots first, and then waits up to `wait` for the others.
     pub(super) async fn drain(&self, slots: &Slots, wait: Duration) -> Result<(), AcquireError> {
         let called = self.clock.now();
-        let first_pass = self.drain_free_slots(slots, wait.is_zero());
-        let Remainder { undrained, failure } =
-            self.background.until_closing(first_pass).await.ok_or(AcquireError::ShutDown)?;
+        let cancel = CancellationToken::new();
+        let _cancel_on_drop = cancel.clone().drop_guard();
+
+        let locker = self.clone();
+        let all_slots = slots.clone();
+        // The first pass runs in the background, so that a writer that is not being polled keeps no
+        // share of the limit on concurrent requests.
+        let first_pass = self.background.spawn(async move {
+            let is_final = wait.is_zero();
+            let pass = cancel.run_until_cancelled(locker.drain_free_slots(&all_slots, is_final));
+            locker.background.until_closing(pass).await.flatten()
+        });
+        let Ok(Some(Remainder { undrained, failure })) = first_pass.await else {
+            return Err(self.background.stop_reason());
+        };
 
         let left = wait.saturating_sub(self.clock.now().since(called));
         let drained = match failure {
@@ -53,10 +66,11 @@ impl Locker {
 
     /// Tries each slot without waiting. Stops at the first outage, or at the first reader if `is_final`.
     async fn drain_free_slots(&self, slots: &Slots, is_final: bool) -> Remainder {
-        let attempt =
-            |slot| self.pass(slots, slot, Duration::ZERO).map(move |result| (slot, result));
-        let mut attempts =
-            stream::iter(slots.all()).map(attempt).buffer_unordered(self.backend.max_fan_out());
+        let attempt = async |slot: usize| {
+            let _share = self.fan_out.acquire().await;
+            (slot, self.pass(slots, slot, Duration::ZERO).await)
+        };
+        let mut attempts: FuturesUnordered<_> = slots.all().map(attempt).collect();
 
         let mut undrained: BTreeSet<_> = slots.all().collect();
         let mut failure = None;

@@ -90,6 +90,20 @@ async fn waiter_that_gets_no_turn_in_an_overload_names_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn short_waits_on_a_frozen_member_report_no_holder() {
+    let etcds = Etcds::start(1);
+    let (locker, _proxy) = connect_by_proxy(&etcds).await;
+    let locker = locker.with_options(LockOptions::new().wait_timeout(MS(100)));
+    etcds.freeze(0);
+
+    for result in join_all((0..20).map(|_| locker.acquire("free"))).await {
+        let error = result.unwrap_err();
+        assert!(error.is_no_quorum(), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn release_overtakes_queued_acquires() {
     let etcds = Etcds::start(1);
     let (locker, proxy) = connect_by_proxy(&etcds).await;

@@ -102,6 +102,16 @@ async fn sets_that_must_wait_do_not_flood_the_store() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn set_that_is_not_polled_does_not_delay_a_writer() {
+    let (_store, locker) = Limited::connect(SHAPE).await;
+    let mut set = Box::pin(locker.acquire_all((0..64).map(|index| index.to_string())));
+
+    // As in a buffered stream, the call is in the midst of its tries while the loop's body runs.
+    assert!(timeout(MS(20), &mut set).await.is_err());
+    drop(timeout(SECS(10), locker.write("free")).await.unwrap().unwrap());
+}
+
+#[tokio::test(start_paused = true)]
 async fn store_that_becomes_slower_keeps_its_throughput() {
     let (store, locker) = Limited::connect(Shape { writers: 64, ..SHAPE }).await;
     let mut load = Load::new(vec![locker], Call::Run, HOUR).await;

@@ -86,17 +86,19 @@ async fn dropped_guard_does_not_refuse_the_next_try() {
 
 #[tokio::test(start_paused = true)]
 async fn crowd_on_a_store_that_has_just_frozen_sees_no_contention() {
-    let model = Model::default();
-    let [locker] = model.clients().await;
-    let locker = locker.with_options(LockOptions::new().wait_timeout(SECS(5)));
-    for _ in 0..2 {
-        locker.acquire("free").await.unwrap().release().await.unwrap();
-    }
+    for wait in [MS(100), SECS(5)] {
+        let model = Model::default();
+        let [locker] = model.clients().await;
+        let locker = locker.with_options(LockOptions::new().wait_timeout(wait));
+        for _ in 0..2 {
+            locker.acquire("free").await.unwrap().release().await.unwrap();
+        }
 
-    model.state().outage = Some(Fault::SlowRequest(HOUR));
-    for result in join_all((0..300).map(|_| locker.acquire("free"))).await {
-        let error = result.unwrap_err();
-        assert!(error.is_no_quorum(), "{error}");
+        model.state().outage = Some(Fault::SlowRequest(HOUR));
+        for result in join_all((0..300).map(|_| locker.acquire("free"))).await {
+            let error = result.unwrap_err();
+            assert!(error.is_no_quorum(), "{error}");
+        }
     }
 }
 

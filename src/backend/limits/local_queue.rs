@@ -33,6 +33,8 @@ pub(crate) struct LocalQueues {
 struct Queue {
     turns: Arc<Semaphore>,
     stale_at: Instant,
+    /// Whether the servers have refused one of the tasks. Until then, the lock may be free.
+    has_met_holder: bool,
 }
 
 /// An entry in a local queue. Dropping it leaves the queue.
@@ -75,12 +77,29 @@ impl LocalQueues {
         queues.get(key).map_or(0, |queue| Arc::strong_count(queue).saturating_sub(1))
     }
 
+    /// Records that the servers have reported `key` as held.
+    pub(crate) fn found_held(&self, key: &Key) {
+        if let Some(queue) = self.by_key.lock().get(key) {
+            queue.lock().has_met_holder = true;
+        }
+    }
+
     fn new_queue(&self) -> Queue {
-        Queue { turns: Arc::new(Semaphore::new(self.turns)), stale_at: due_after(STALE_AFTER) }
+        Queue {
+            turns: Arc::new(Semaphore::new(self.turns)),
+            stale_at: due_after(STALE_AFTER),
+            has_met_holder: false,
+        }
     }
 }
 
 impl Waiter<'_> {
+    /// Whether the tasks ahead wait for a holder. Otherwise, they may wait for frozen servers, so a
+    /// task that gets no turn must make one attempt to learn the cause.
+    pub(crate) fn has_met_holder(&self) -> bool {
+        self.queue.as_ref().is_some_and(|queue| queue.lock().has_met_holder)
+    }
+
     /// Takes a turn if one is free.
     pub(crate) fn try_turn(&self) -> Option<LocalTurn<'_>> {
         let queue = self.queue.as_ref()?;

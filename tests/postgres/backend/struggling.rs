@@ -229,6 +229,19 @@ async fn waiters_that_are_not_polled_do_not_block_a_free_lock() {
 
 #[tokio::test]
 #[ignore = "slow"]
+async fn short_waits_on_a_frozen_server_report_no_holder() {
+    let (server, locker) = start().await;
+    let locker = locker.with_options(LockOptions::new().wait_timeout(SECOND / 10));
+    server.freeze();
+
+    for result in join_all((0..20).map(|_| locker.acquire("free"))).await {
+        let error = result.unwrap_err();
+        assert!(error.is_no_quorum(), "{error}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
 async fn call_that_names_the_overload_has_not_run() {
     let (server, locker) = start().await;
     let proxy = Proxy::start(server.port());

@@ -336,6 +336,44 @@ async fn tries_on_frozen_nodes_fail_promptly_and_report_no_holder() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn tries_fail_promptly_throughout_a_long_freeze() {
+    let cluster = new_cluster(3);
+    let locker = connect(&cluster).await;
+    (0..3).for_each(|node| cluster.freeze(node));
+
+    let calls = (0..100).map(async |number| {
+        sleep(MS(100) * number).await;
+        timed(locker.try_acquire(&format!("r{number}"))).await
+    });
+    for (result, took) in join_all(calls).await {
+        assert!(result.is_err() && took <= MS(400), "{took:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_waits_on_frozen_nodes_report_no_holder() {
+    let cluster = new_cluster(3);
+    let locker = waiting(&connect(&cluster).await, MS(100));
+    (0..3).for_each(|node| cluster.freeze(node));
+
+    for result in join_all((0..50).map(|_| locker.acquire("free"))).await {
+        let error = result.unwrap_err();
+        assert!(error.is_no_quorum(), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_writers_on_slow_servers_finish_in_turn() {
+    let cluster = new_cluster(1);
+    let locker = waiting(&connect(&cluster).await, SECS(2));
+    cluster.limit_speed(0, Duration::from_micros(150));
+
+    let writers = (0..50).map(async |number| locker.write(&format!("r{number}")).await.map(drop));
+    let errors: Vec<_> = join_all(writers).await.into_iter().filter_map(Result::err).collect();
+    assert_eq!(errors, []);
+}
+
+#[tokio::test(start_paused = true)]
 async fn calls_succeed_soon_after_a_brief_disturbance() {
     for seed in 0..10 {
         let cluster = seeded_cluster(3, seed);

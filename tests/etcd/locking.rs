@@ -30,7 +30,8 @@ async fn contenders_acquire_exclusively_in_arrival_order() {
     let holder = locker.acquire_fenced("r").await.unwrap();
     let (is_held, order) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())));
     let mut tasks = Vec::new();
-    for index in 0..20 {
+    // A client queues at most eight waiters on the servers.
+    for index in 0..8 {
         let (locker, is_held, order) = (locker.clone(), Arc::clone(&is_held), Arc::clone(&order));
         tasks.push(tokio::spawn(async move {
             let guard = locker.acquire_fenced("r").await.unwrap();
@@ -48,7 +49,7 @@ async fn contenders_acquire_exclusively_in_arrival_order() {
         task.await.unwrap();
     }
     let order = order.lock().unwrap().clone();
-    assert!(order.iter().map(|(index, _)| *index).eq(0..20), "{order:?}");
+    assert!(order.iter().map(|(index, _)| *index).eq(0..8), "{order:?}");
     assert!(first < order[0].1 && order.is_sorted_by(|a, b| a.1 < b.1), "{order:?}");
     wait_until_clean(&mut client).await;
 }

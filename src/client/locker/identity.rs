@@ -24,7 +24,7 @@ impl Locker {
     ///   that calls them. A detached lock has none.
     /// - With [raw keys](crate::LockerBuilder::raw_lock_keys), the identity is part of the key's value.
     /// - A scheduled job records it as the host of its run.
-    /// - On a semaphore, up to 100 identities of a client compete like separate clients.
+    /// - On a semaphore, up to 32 identities of a client compete like separate clients.
     ///   The others wait behind them in arrival order.
     ///   Use few identities on a saturated semaphore: each sends its own requests, and other
     ///   clients can starve those that wait behind.

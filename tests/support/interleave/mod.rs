@@ -5,7 +5,7 @@
 
 mod turnstile;
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use quorumlock::{FencedGuard, Locker};
 use tokio::time::timeout;
@@ -17,6 +17,8 @@ use crate::timing::{LIMIT, MS};
 pub const ALICE: usize = 0;
 pub const BOB: usize = 1;
 pub const INITIAL_BALANCE: i64 = 100;
+/// How long PostgreSQL keeps a paused holder's transaction.
+const IDLE_LIMIT: Duration = Duration::from_secs(30);
 const AMOUNTS: [i64; 2] = [10, 30];
 
 /// An account on a server, and a connection to it for each holder.
@@ -95,7 +97,7 @@ pub async fn assert_paused_holder_blocks_nobody(account: &impl Account) -> usize
             settle(account, ALICE).await;
             let is_paused = turnstile.state() == State::Waiting;
 
-            let bob = timeout(LIMIT, withdraw(account, BOB, &guards)).await;
+            let bob = timeout(IDLE_LIMIT + LIMIT, withdraw(account, BOB, &guards)).await;
             assert_eq!(bob, Ok(true), "Alice is paused after {commands} commands");
             turnstile.set(State::Open);
             is_paused

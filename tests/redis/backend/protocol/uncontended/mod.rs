@@ -167,6 +167,22 @@ fn tokens_are_exact_around_the_halves_of_their_text() {
 }
 
 #[test]
+fn max_beyond_the_largest_token_gives_no_token() {
+    let side = Side::start(Script::Lock.text(), false);
+    let marker = format!("{MARKER_ID}\nfloor: 0");
+    let operation = Operation::Acquire { idle: "200000", sequence: "0" };
+    let group = Group { locks: vec![("a", OWNERS[0])], operation };
+
+    for max in (1_u64 << 53)..(1 << 53) + 4 {
+        side.reset();
+        side.command(&["MSET", "marker", &marker, "max", &max.to_string()]);
+        for _ in 0..3 {
+            assert_eq!(side.run(&group), ["5"]);
+        }
+    }
+}
+
+#[test]
 fn single_node_deletes_a_counter_that_its_token_has_passed() {
     let side = Side::start(Script::Lock.text(), false);
     side.command(&[

@@ -15,7 +15,8 @@ const NUMBERS: [&str; 11] = [
     "5000000000",
     "9007199254740990",
     "9007199254740991",
-    "9007199254740992",
+    // An INCR can only be undone exactly for some numbers beyond 2^53 - 1. The others have their own test.
+    "18014398509481984",
     "-1",
     "70.5",
     "x",

@@ -8,7 +8,7 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 use foldhash::HashMap;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 
 use crate::{
@@ -18,6 +18,7 @@ use crate::{
 
 /// The maximum number of a client's tasks that wait on the servers for one lock.
 const MAX_WAITERS: usize = 8;
+const HOLDER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// A queue without a heartbeat for this long is replaced.
 const STALE_AFTER: Duration = Duration::from_secs(2);
@@ -94,8 +95,7 @@ impl LocalQueues {
 }
 
 impl Waiter<'_> {
-    /// Whether the tasks ahead wait for a holder. Otherwise, they may wait for frozen servers, so a
-    /// task that gets no turn must make one attempt to learn the cause.
+    /// Whether the tasks ahead wait for a holder. Otherwise, they may wait for frozen servers.
     pub(crate) fn has_met_holder(&self) -> bool {
         self.queue.as_ref().is_some_and(|queue| queue.lock().has_met_holder)
     }
@@ -117,11 +117,34 @@ impl Waiter<'_> {
     }
 
     /// Waits for a turn, which must be passed to [`in_turn`]. Returns `None` after `limit`. Cancel safe.
-    pub(crate) async fn turn_within(&self, limit: Duration) -> Option<LocalTurn<'_>> {
-        match self.try_turn() {
-            // Boxed, because every acquisition would otherwise pay for the size of this future.
-            None => Box::pin(timeout(limit, self.turn_in_any_queue())).await.ok()?,
-            turn => turn,
+    ///
+    /// If `limit` is shorter than `reply_timeout`, the tasks ahead get that long to find a holder, so
+    /// that the caller can name the cause.
+    pub(crate) async fn turn_within(
+        &self,
+        limit: Duration,
+        reply_timeout: Duration,
+    ) -> Option<LocalTurn<'_>> {
+        if let Some(turn) = self.try_turn() {
+            return Some(turn);
+        }
+
+        // Boxed, because every acquisition would otherwise pay for the size of this future.
+        Box::pin(async {
+            tokio::select! {
+                biased;
+                turn = self.turn_in_any_queue() => turn,
+                () = self.until_timeout(limit, reply_timeout) => None,
+            }
+        })
+        .await
+    }
+
+    async fn until_timeout(&self, limit: Duration, reply_timeout: Duration) {
+        let replied_by = due_after(reply_timeout);
+        sleep(limit).await;
+        while !self.has_met_holder() && Instant::now() < replied_by {
+            sleep(HOLDER_POLL_INTERVAL).await;
         }
     }
 

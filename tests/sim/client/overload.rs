@@ -363,6 +363,20 @@ async fn short_waits_on_frozen_nodes_report_no_holder() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn burst_of_short_waits_on_a_held_lock_is_contended_after_one_round_trip() {
+    let cluster = new_cluster(3);
+    let _guard = connect(&cluster).await.acquire("held").await.unwrap();
+    let (process, locker) = process(&cluster).await;
+    set_round_trip(&cluster, &process, 100);
+    let locker = waiting(&locker, MS(50));
+
+    for (result, took) in join_all((0..1_000).map(|_| timed(locker.acquire("held")))).await {
+        let error = result.unwrap_err();
+        assert!(error.is_contended() && took <= MS(400), "{error} after {took:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn many_writers_on_slow_servers_finish_in_turn() {
     let cluster = new_cluster(1);
     let locker = waiting(&connect(&cluster).await, SECS(2));

@@ -9,7 +9,7 @@ use super::*;
 #[tokio::test]
 #[ignore = "slow"]
 async fn frozen_client_blocks_others_only_until_its_leases_expire() {
-    let (server, other) = start().await;
+    let server = Postgres::start();
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let proxy = Proxy::start(server.port());
@@ -19,6 +19,8 @@ async fn frozen_client_blocks_others_only_until_its_leases_expire() {
         .connect()
         .await
         .unwrap();
+    until_idle(&server, &frozen).await;
+    let other = builder(&server.url()).node_timeout(GENEROUS_TIMEOUT).connect().await.unwrap();
     let old = frozen.acquire_fenced("a").await.unwrap();
     // The client freezes in the middle of a call that takes the mutex and a queue position.
     proxy.drop_replies();

@@ -72,9 +72,16 @@ async fn start_with_proxy() -> (Postgres, Proxy, Locker) {
     let server = Postgres::start();
     let proxy = Proxy::start(server.port());
     let locker = connect(proxy.port()).await;
-    // Opens the connection that serves this name.
-    locker.holder("a").await.unwrap();
+    until_idle(&server, &locker).await;
     (server, proxy, locker)
+}
+
+/// Waits for the first sweep of the server's only client, because a fault would strand the calls for the
+/// lock "a" behind it.
+async fn until_idle(server: &Postgres, locker: &Locker) {
+    let sweeps = "pg_stat_activity WHERE query LIKE '%sweep()%' AND pid <> pg_backend_pid()";
+    until_rows(server, 1, sweeps).await;
+    locker.holder("a").await.unwrap();
 }
 
 fn ttl(seconds: u32) -> LockOptions {
@@ -95,7 +102,7 @@ async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 async fn until_rows(server: &Postgres, count: usize, source: &str) {
-    eventually(source, || {
+    eventually(&format!("{count} rows in {source}"), || {
         server.sql(&format!("SELECT count(*) FROM {source}")) == count.to_string()
     })
     .await;

@@ -77,10 +77,10 @@ impl<L: Link> Admitted<L> {
         }
 
         let send = |call| Box::pin(self.link.call_batch(call, &self.marker_id));
-        let sent: Vec<_> = calls.into_iter().map(send).collect();
+        let replies: Vec<_> = calls.into_iter().map(send).collect();
         within(timeout, async move {
             let mut outcomes = Vec::new();
-            for call in sent {
+            for call in replies {
                 outcomes.extend(call.await?);
             }
             Ok(outcomes)

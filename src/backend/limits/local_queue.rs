@@ -34,8 +34,8 @@ pub(crate) struct LocalQueues {
 struct Queue {
     turns: Arc<Semaphore>,
     stale_at: Instant,
-    /// Whether the servers have refused one of the tasks. Until then, the lock may be free.
-    has_met_holder: bool,
+    /// When the servers last refused one of the tasks. Until they do, the lock may be free.
+    met_holder_at: Option<Instant>,
 }
 
 /// An entry in a local queue. Dropping it leaves the queue.
@@ -81,7 +81,7 @@ impl LocalQueues {
     /// Records that the servers have reported `key` as held.
     pub(crate) fn found_held(&self, key: &Key) {
         if let Some(queue) = self.by_key.lock().get(key) {
-            queue.lock().has_met_holder = true;
+            queue.lock().met_holder_at = Some(Instant::now());
         }
     }
 
@@ -89,7 +89,7 @@ impl LocalQueues {
         Queue {
             turns: Arc::new(Semaphore::new(self.turns)),
             stale_at: due_after(STALE_AFTER),
-            has_met_holder: false,
+            met_holder_at: None,
         }
     }
 }
@@ -97,7 +97,12 @@ impl LocalQueues {
 impl Waiter<'_> {
     /// Whether the tasks ahead wait for a holder. Otherwise, they may wait for frozen servers.
     pub(crate) fn has_met_holder(&self) -> bool {
-        self.queue.as_ref().is_some_and(|queue| queue.lock().has_met_holder)
+        self.has_met_holder_since(None)
+    }
+
+    /// The same, but only counts a holder that was reported after the servers' last `late_reply`.
+    pub(crate) fn has_met_holder_since(&self, late_reply: Option<Instant>) -> bool {
+        self.queue.as_ref().is_some_and(|queue| queue.lock().met_holder_at > late_reply)
     }
 
     /// Takes a turn if one is free.

@@ -149,11 +149,8 @@ async fn try_run_with_a_short_wait_runs_again_after_a_stall() {
     service.assert_work_runs(4 * CAPACITY, HOUR).await;
 }
 
-/// Returns a client whose latest replies were late, and a holder of the lock `hot`.
-async fn client_after_a_stall() -> (Locker, Locker, LockGuard) {
-    let cluster = new_cluster(1);
-    let (locker, holder) = (connect(&cluster).await, connect(&cluster).await);
-    let guard = holder.acquire("hot").await.unwrap();
+/// Makes one reply to `locker` late.
+async fn stall(cluster: &SimCluster, locker: &Locker) {
     locker.acquire("first").await.unwrap().release().await.unwrap();
 
     cluster.freeze(0);
@@ -162,7 +159,6 @@ async fn client_after_a_stall() -> (Locker, Locker, LockGuard) {
         cluster.thaw(0);
     };
     tokio::join!(locker.acquire("second"), thaw).0.unwrap().release().await.unwrap();
-    (locker, holder, guard)
 }
 
 #[tokio::test(start_paused = true)]
@@ -188,16 +184,31 @@ async fn eight_waiters_queue_on_the_servers_and_all_keep_their_order() {
 
 #[tokio::test(start_paused = true)]
 async fn waiter_that_gets_no_turn_on_busy_servers_names_the_overload() {
-    let (locker, _holder, _guard) = client_after_a_stall().await;
+    let (cluster, locker, holder) = two_clients(1).await;
+    let _guard = holder.acquire("hot").await.unwrap();
     let mut ahead = JoinSet::new();
     for locker in vec![locker.clone(); 8] {
         ahead.spawn(async move { locker.acquire("hot").await });
     }
     sleep(MS(100)).await;
+    stall(&cluster, &locker).await;
 
     let impatient = locker.with_options(LockOptions::new().wait_timeout(MS(100)));
     let error = impatient.acquire("hot").await.unwrap_err();
     assert!(error.is_no_quorum() && error.to_string().contains("overloaded"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_that_is_reported_after_a_stall_explains_the_timeouts() {
+    let (cluster, locker, holder) = two_clients(1).await;
+    let _guard = holder.acquire("hot").await.unwrap();
+    stall(&cluster, &locker).await;
+
+    let impatient = locker.with_options(LockOptions::new().wait_timeout(SECS(1)));
+    for result in join_all((0..50).map(|_| impatient.acquire("hot"))).await {
+        let error = result.unwrap_err();
+        assert!(error.is_contended(), "{error}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -171,7 +171,7 @@ impl Throttle {
 
     fn slot(&self, state: &State, kind: Kind, cost: Cost, since: Instant, sent: Instant) -> Slot {
         let max_delay = state.gate.max_delay(sent);
-        let is_congested = state.gate.window.is_congested(sent);
+        let is_congested = state.gate.window.congested_at(sent).is_some();
         let replies = Mutex::new(Replies { missing: quorum(self.0.paths.len()), latest: None });
         Slot(Arc::new(Flight {
             shared: Arc::clone(&self.0),
@@ -185,9 +185,9 @@ impl Throttle {
         }))
     }
 
-    /// Whether a reply has recently been late.
-    pub(crate) fn is_congested(&self) -> bool {
-        self.0.state.lock().gate.window.is_congested(Instant::now())
+    /// When a reply was last late, if that was recently.
+    pub(crate) fn congested_at(&self) -> Option<Instant> {
+        self.0.state.lock().gate.window.congested_at(Instant::now())
     }
 
     /// The failure of a request that got no slot.

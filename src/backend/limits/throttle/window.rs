@@ -218,9 +218,9 @@ impl Window {
         }
     }
 
-    /// Whether a reply has recently been late.
-    pub(super) fn is_congested(&self, now: Instant) -> bool {
-        self.shrunk_at.is_some_and(|at| now.duration_since(at) < REMEMBER_FOR)
+    /// When a reply was last late, if that was recently.
+    pub(super) fn congested_at(&self, now: Instant) -> Option<Instant> {
+        self.shrunk_at.filter(|at| now.duration_since(*at) < REMEMBER_FOR)
     }
 
     /// Keeps the callers that have waited for an outage to end from starting together.

@@ -71,11 +71,13 @@ async fn reconnect(server: &Server, provider: &Provider, client: &Locker) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reconnect_skips_client_kill_only_with_the_opt_in() {
-    let server = Server::start();
-    let provider = Provider::start(&server, &[ZERO_RUN_ID]);
-    let client = single(provider.url()).serverless().connect().await.unwrap();
-    reconnect(&server, &provider, &client).await;
-    assert!(!provider.has_received("CLIENT KILL"));
+    for quirks in [&[][..], &[ZERO_RUN_ID]] {
+        let server = Server::start();
+        let provider = Provider::start(&server, quirks);
+        let client = single(provider.url()).serverless().connect().await.unwrap();
+        reconnect(&server, &provider, &client).await;
+        assert!(!provider.has_received("CLIENT KILL"));
+    }
 
     let server = Server::start();
     let provider = Provider::start(&server, &[]);

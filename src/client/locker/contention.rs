@@ -54,14 +54,6 @@ fn is_own(stored: &str, own: &[OwnerId]) -> bool {
     own.iter().any(|owner| stored.contains(owner.text().as_str()))
 }
 
-/// Whether the client's own load can explain a refusal for which the read has found no holder.
-///
-/// Otherwise, some node had another owner's key. That counts even if the read fails, as it does
-/// beside a holder whose majority includes a failed node.
-fn may_be_own_load(refusal: &AcquireError, read_error: Option<&AcquireError>) -> bool {
-    refusal.is_overloaded() || read_error.is_some_and(AcquireError::is_overloaded)
-}
-
 /// Describes the holder for an error, if it has an identity. Other programs can store any text as that.
 fn describe(holder: &Holder) -> Option<String> {
     if holder.is_detached() {
@@ -134,9 +126,9 @@ impl Locker {
             // The refusal is ambiguous, so read the lock. Retry if it shows no other caller.
             let read = self.backend.holder(name).await;
             let blocker = match &read {
-                Ok(None) | Err(_) if may_be_own_load(&refusal, read.as_ref().err()) => {
-                    Blocker::Unknown
-                }
+                // An overloaded node may have completed a majority. Any other refusal shows another owner's
+                // key, even if the read fails, as it does beside a holder whose majority has a failed node.
+                Ok(None) | Err(_) if refusal.is_overloaded() => Blocker::Unknown,
                 Ok(holder) => self.blocker(name, holder.as_ref(), &abandoned).await,
                 Err(_) => self.blocker(name, None, &abandoned).await,
             };

@@ -118,23 +118,6 @@ async fn waiter_for_a_permit_does_not_queue_for_every_slot_in_an_outage() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn try_run_does_not_take_a_failed_read_for_rivals() {
-    let cluster = new_cluster(1);
-    let settings = new_fleet().max_in_flight(4).node_timeout(MS(20));
-    let (process, locker) = process_with(&cluster, settings).await;
-    set_round_trip(&cluster, &process, 80);
-    // This call is never polled again, so it keeps the name's only turn. The lock is then freed.
-    cluster.set_key(0, KEY, ANOTHER, Some(MS(100)));
-    let mut stuck = locker.try_acquire("r").boxed();
-    assert!((&mut stuck).now_or_never().is_none());
-    sleep(SECS(1)).await;
-
-    let impatient = locker.with_options(LockOptions::new().wait_timeout(MS(0)));
-    let error = impatient.try_run("r", succeed).await.unwrap_err();
-    assert!(error.is_retryable() && !error.is_contended(), "{error}");
-}
-
-#[tokio::test(start_paused = true)]
 async fn try_run_does_not_skip_a_free_lock_beside_an_overloaded_node() {
     let cluster = new_cluster(3);
     let (process, locker) = process_with(&cluster, new_fleet().max_in_flight(4)).await;

@@ -327,6 +327,8 @@ async fn burst_of_tries_outlasts_the_opening_of_the_window() {
 async fn tries_on_frozen_nodes_fail_promptly_and_report_no_holder() {
     let cluster = new_cluster(3);
     let locker = connect(&cluster).await;
+    // The throttle only reacts once it knows the round trip.
+    locker.acquire("first").await.unwrap().release().await.unwrap();
     (0..3).for_each(|node| cluster.freeze(node));
 
     for (result, took) in join_all((0..300).map(|_| timed(locker.try_acquire("r")))).await {
@@ -339,6 +341,8 @@ async fn tries_on_frozen_nodes_fail_promptly_and_report_no_holder() {
 async fn tries_fail_promptly_throughout_a_long_freeze() {
     let cluster = new_cluster(3);
     let locker = connect(&cluster).await;
+    // The throttle only reacts once it knows the round trip.
+    locker.acquire("first").await.unwrap().release().await.unwrap();
     (0..3).for_each(|node| cluster.freeze(node));
 
     let calls = (0..100).map(async |number| {

@@ -59,7 +59,7 @@ async fn callers_of_one_lock_leave_room_for_another_lock() {
 #[tokio::test(start_paused = true)]
 async fn renewal_is_sent_while_acquires_fill_the_capacity() {
     let cluster = new_cluster(1);
-    let (process, locker) = process_with(&cluster, impatient().max_in_flight(2)).await;
+    let (process, locker) = process_with(&cluster, impatient().max_in_flight(1)).await;
     let guard = locker.acquire("r").await.unwrap();
     set_round_trip(&cluster, &process, 150);
     sleep(MS(3_250)).await;
@@ -70,7 +70,7 @@ async fn renewal_is_sent_while_acquires_fill_the_capacity() {
 #[tokio::test(start_paused = true)]
 async fn release_is_sent_while_acquires_fill_the_capacity() {
     let cluster = new_cluster(1);
-    let (process, locker) = process_with(&cluster, impatient().max_in_flight(2)).await;
+    let (process, locker) = process_with(&cluster, impatient().max_in_flight(1)).await;
     let guard = locker.acquire("r").await.unwrap();
     set_round_trip(&cluster, &process, 150);
     let load = join_all(["a", "b"].map(|name| locker.try_acquire(name)));

@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use crate::{
-    fixture::{new_cluster, new_fleet, process_with, seeded_cluster},
+    fixture::{new_cluster, new_fleet, process_with, seeded_cluster, timed},
     support::timing::MS,
 };
 
@@ -76,8 +76,9 @@ async fn local_waiters_acquire_in_order_at_constant_cost() {
         let ((_, holder), (_, waiter)) = (process(&cluster).await, process(&cluster).await);
         let held = hold(&holder).await;
         let before = cluster.operations();
-        let order = pass_on(&waiter, held, waiters).await;
+        let (order, took) = timed(pass_on(&waiter, held, waiters)).await;
         assert_eq!(order, (0..waiters).collect::<Vec<_>>());
+        assert!(took < Duration::from_secs(10), "{took:?}");
         costs.push((cluster.operations() - before) / waiters as u64);
     }
     assert!(costs[1] <= costs[0], "operations per waiter, for one waiter and for many: {costs:?}");

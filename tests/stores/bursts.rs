@@ -32,13 +32,13 @@ async fn no_burst_delays_a_renewal() {
 async fn burst_of_sets_that_stay_held_loses_no_lock() {
     for are_permits in [false, true] {
         let (_store, locker) = Limited::connect(SHAPE).await;
-        let calls = (0..400).map(|n| {
+        let calls = (0..100).map(|n| {
             let locker = locker.clone();
             tokio::spawn(async move {
                 if are_permits {
-                    return locker.permits(&n.to_string(), 8, 8).await;
+                    return locker.permits(&n.to_string(), 32, 32).await;
                 }
-                locker.acquire_all((0..8).map(|lock| format!("{n}:{lock}"))).await
+                locker.acquire_all((0..32).map(|lock| format!("{n}:{lock}"))).await
             })
         });
         let sets: Vec<_> = join_all(calls).await.into_iter().flat_map(Result::unwrap).collect();

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::{Arc, Mutex, OnceLock},
@@ -69,6 +70,8 @@ impl Runner {
     pub(crate) fn baseline(&self, test: &Killer) -> Option<Arc<Baseline>> {
         let measure = || {
             let log = NamedTempFile::new().unwrap();
+            // Some tests run the CLI as another user.
+            fs::set_permissions(&log, fs::Permissions::from_mode(0o666)).unwrap();
             let started = Instant::now();
             let outcome = run(
                 self.command(&self.shared, test).env("MUTANT_COVERAGE", log.path()),

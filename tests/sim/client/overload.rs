@@ -8,7 +8,7 @@ use futures::{
     stream::FuturesUnordered,
 };
 use quorumlock::{
-    FencedGuard, Locker, RunError, Schedule,
+    AcquireError, FencedGuard, Locker, RunError, Schedule,
     sim::{LinkFaults, SimCluster},
 };
 use tokio::time::{sleep, timeout};
@@ -335,6 +335,23 @@ async fn tries_on_frozen_nodes_fail_promptly_and_report_no_holder() {
         let error = result.unwrap_err();
         assert!(error.is_no_quorum() && took <= MS(400), "{error} after {took:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn tries_on_a_congested_node_give_up_promptly() {
+    let cluster = new_cluster(1);
+    let locker = connect(&cluster).await;
+    locker.acquire("first").await.unwrap().release().await.unwrap();
+    cluster.limit_speed(0, MS(1));
+
+    let tries = (0..500).map(async |number| timed(locker.try_acquire(&format!("r{number}"))).await);
+    let tries = join_all(tries).await;
+    assert!(
+        tries.iter().any(|(result, _)| result.as_ref().is_err_and(AcquireError::is_overloaded))
+    );
+    let longest = tries.iter().map(|(_, took)| *took).max().unwrap();
+    // A single node has a timeout of 1 s, which limits both the wait and the attempt.
+    assert!(longest <= SECS(2), "{longest:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -72,7 +72,7 @@ impl Holder {
     }
 
     /// Returns the number of waiters that are queued on the servers, if known. A client queues
-    /// [only a few](crate::Locker::acquire#waiting) of its tasks there.
+    /// [only a few](crate::Locker::acquire) of its tasks there.
     ///
     /// On Redis, only listings such as [`Locker::holders_of`](crate::Locker::holders_of) count waiters. They need the
     /// `+zrange` permission, and cannot count waiters that poll.

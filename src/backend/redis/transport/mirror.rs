@@ -1,4 +1,4 @@
-//! Accesses keys through the [`mirror`] of a server that can evict them.
+//! Accesses keys through the [`mirror`](crate::backend::redis::protocol::mirror) of a server that can evict them.
 
 use std::time::Duration;
 

@@ -85,20 +85,7 @@ stage_features() {
     step tests/consumers/run
 }
 
-# MSRV_BIN can name the directory of the minimum supported cargo and rustc.
 stage_toolchains() {
-    local msrv
-    msrv=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-    if [[ -n ${MSRV_BIN:-} ]]; then
-        bin=$MSRV_BIN
-    elif rustup toolchain install "$msrv" --profile minimal --no-self-update; then
-        bin=$(dirname "$(rustup which --toolchain "$msrv" rustc)")
-    else
-        install_from_conda "rust=$msrv"
-    fi
-    [[ $("$bin/rustc" --version) == "rustc $msrv"* ]] || fail "$bin does not contain Rust $msrv"
-
-    step env PATH="$bin:$PATH" cargo check --locked --all-features --target-dir target/msrv
     step .ci/minimal-versions
     step .ci/platforms
 }
@@ -125,17 +112,15 @@ stage_install() {
     step .ci/install
 }
 
-# The library's lock file has sqlx 0.8, for the minimum Rust version. New applications get the newest.
+# Applications pass us their own sqlx transactions, so the previous version must work too.
 stage_sqlx() {
-    local version
     install_nextest
-    version=$(cargo pkgid --manifest-path tests/consumers/Cargo.toml sqlx)
     export CARGO_TARGET_DIR=$PWD/target/sqlx
     rm -rf target/sqlx/tree
     copy_checkout target/sqlx/tree
     cd target/sqlx/tree || exit
 
-    step cargo update sqlx --precise "${version##*@}" --ignore-rust-version
+    step cargo update sqlx --precise 0.8.6
     step bash tests/run --no-fail-fast --test stores --test conformance --test postgres \
         -E 'binary(stores) | test(mysql) | test(sqlx_checks::) | test(beginning::) | test(pool_settings::)'
 }

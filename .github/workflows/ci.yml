@@ -57,7 +57,7 @@ jobs:
     timeout-minutes: 90
     env:
       # Each compiler adds lints, so a change is checked with a fixed one. The weekly run uses the newest.
-      RUST_VERSION: ${{ github.event_name == 'schedule' && 'stable' || '1.95' }}
+      RUST_VERSION: ${{ github.event_name == 'schedule' && 'stable' || '1.100' }}
     steps:
       - uses: actions/checkout@v7
         with:

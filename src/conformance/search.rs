@@ -208,7 +208,7 @@ impl<'a, S: Store> Schedule<'a, S> {
             plan.setting = Setting::Default;
         }
         // The disruption tests the store most, so every other schedule has it, starting with the first.
-        if only_faults.is_empty() && suite.disruption.is_some() && seed % 2 == 0 {
+        if only_faults.is_empty() && suite.disruption.is_some() && seed.is_multiple_of(2) {
             let other = usize::try_from(seed / 2 % (1 << 30)).unwrap() % NETWORK_FAULTS.len();
             plan.only_faults = vec![DISRUPTION.to_owned(), NETWORK_FAULTS[other].to_owned()];
         }

@@ -3,7 +3,7 @@
 //! One blocked tokio worker can stall the timers and I/O of its whole runtime, so renewal needs a runtime that runs no
 //! application code. Each client has its own thread. There is no process-wide state for a forked child to inherit.
 
-use std::{convert::Infallible, io, sync::mpsc, thread, time::Duration};
+use std::{io, sync::mpsc, thread, time::Duration};
 
 use tokio::{
     runtime::{Builder, Handle},
@@ -26,7 +26,7 @@ pub(crate) fn start(parent: &Handle) -> io::Result<(Handle, KeepAlive)> {
     // These two channels carry no messages. The thread stops when `keep_alive` and all its clones
     // are dropped, or when `stop` is dropped.
     let (all_keep_alives, keep_alive) = watch::channel(());
-    let (stop, stop_requested) = oneshot::channel::<Infallible>();
+    let (stop, stop_requested) = oneshot::channel::<!>();
     // Carries the runtime's handle, and then disconnects when the thread ends.
     let (to_caller, from_thread) = mpsc::channel::<io::Result<Handle>>();
 
@@ -49,7 +49,7 @@ pub(crate) fn start(parent: &Handle) -> io::Result<(Handle, KeepAlive)> {
 fn run_thread(
     to_caller: &mpsc::Sender<io::Result<Handle>>,
     all_keep_alives: &watch::Sender<()>,
-    stop_requested: oneshot::Receiver<Infallible>,
+    stop_requested: oneshot::Receiver<!>,
 ) {
     // The thread builds its own runtime. If the caller built it and the spawn failed, the
     // runtime would be dropped in async code, which panics.
@@ -79,7 +79,7 @@ fn run_thread(
 
 /// Lives in a task of the parent runtime, which drops it on shutdown.
 struct StopOnDrop {
-    stop: Option<oneshot::Sender<Infallible>>,
+    stop: Option<oneshot::Sender<!>>,
     /// Disconnects once the thread has dropped its tasks.
     from_thread: mpsc::Receiver<io::Result<Handle>>,
 }

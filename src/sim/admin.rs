@@ -143,10 +143,8 @@ impl Admin for SimNode {
                 is_expected && server.master.delete(key.as_str(), server.now)
             };
 
-            if is_deleted {
-                if let Some(queue) = queue {
-                    eval(server, WAKE, &[queue.as_str()], &[]).ok();
-                }
+            if is_deleted && let Some(queue) = queue {
+                eval(server, WAKE, &[queue.as_str()], &[]).ok();
             }
             is_deleted
         })))

@@ -94,8 +94,8 @@ impl OwnerId {
     /// Encodes the ID as hexadecimal. Avoids `fmt` because this runs for every request and reply.
     pub(crate) fn text(self) -> OwnerText {
         let mut text = [0; 32];
-        for (digits, byte) in text.chunks_exact_mut(2).zip(self.0.to_be_bytes()) {
-            digits.copy_from_slice(&hex_digits(byte));
+        for (digits, byte) in text.as_chunks_mut().0.iter_mut().zip(self.0.to_be_bytes()) {
+            *digits = hex_digits(byte);
         }
         OwnerText(text)
     }

@@ -31,7 +31,7 @@ pub(crate) fn capture_logs() {
 
 /// The `Display` and `Debug` output of an error and its sources.
 pub(crate) fn render(error: &dyn Error) -> String {
-    format!("{error} {error:?} {}", error.source().map(render).unwrap_or_default())
+    format!("{error} {error:?} {}", error.source().map_or_default(render))
 }
 
 /// Checks `output` and everything logged since the previous check.

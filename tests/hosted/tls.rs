@@ -5,7 +5,7 @@ use std::{env, fs, sync::Arc};
 use quorumlock::{
     ConnectError, FenceConnection, Locker, LockerBuilder, TlsOptions,
     fred::{
-        rustls::{ClientConfig, RootCertStore},
+        rustls::{ClientConfig, RootCertStore, crypto::ring},
         types::config::{Config, ServerConfig, TlsConnector},
     },
 };
@@ -151,7 +151,10 @@ async fn connector_of_a_fred_config_is_used() {
     let nodes = [(); 3].map(|()| TlsServer::start(&pki, &[]));
     let mut roots = RootCertStore::empty();
     roots.add(pki.ca.der().clone()).unwrap();
-    let tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    #[expect(deprecated, reason = "the feature `rustls` only builds ring")]
+    let tls = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let tls = tls.with_safe_default_protocol_versions().unwrap();
+    let tls = tls.with_root_certificates(roots).with_no_client_auth();
     let configs = nodes.each_ref().map(|node| Config {
         server: ServerConfig::new_centralized("127.0.0.1", node.port),
         tls: Some(TlsConnector::Rustls(Arc::new(tls.clone()).into()).into()),

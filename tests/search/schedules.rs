@@ -31,7 +31,7 @@ struct Report {
 }
 
 fn deployment(seed: u64) -> &'static str {
-    if seed % 2 == 0 { "simulated-redis" } else { "simulated-store" }
+    if seed.is_multiple_of(2) { "simulated-redis" } else { "simulated-store" }
 }
 
 fn run(seed: u64) -> Report {

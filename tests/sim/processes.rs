@@ -11,6 +11,7 @@ use crate::fixture::new_cluster;
 #[tokio::test(start_paused = true)]
 async fn process_does_not_retain_a_task_that_has_ended() {
     struct Task;
+    #[expect(clippy::manual_noop_waker, reason = "the test counts its references")]
     impl Wake for Task {
         fn wake(self: Arc<Self>) {}
     }

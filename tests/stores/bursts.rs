@@ -64,7 +64,7 @@ async fn free_permits_are_found_beside_busy_workers() {
     let pool = Shape { writers: 2, batch: 1, commit: Duration::from_millis(150), declared: 2 };
     let (_store, locker) = Limited::connect(pool).await;
     let workers = join_all((0..50).map(async |worker| {
-        for round in 0.. {
+        for round in 0..u64::MAX {
             let guard = locker.acquire(&format!("{worker}:{round}")).await.unwrap();
             guard.release().await.ok();
         }

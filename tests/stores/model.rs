@@ -158,8 +158,8 @@ impl Model {
         state.generation += u64::from(state.defect != Some(Defect::ConstantGeneration));
         let is_fixed = state.defect == Some(Defect::FixedQuarantine);
         let quarantine = if is_fixed { TTL } else { state.longest_ttl.max(TTL) };
-        state.open_at = Some(Instant::now() + quarantine)
-            .filter(|_| state.defect != Some(Defect::NoQuarantine));
+        state.open_at =
+            (state.defect != Some(Defect::NoQuarantine)).then(|| Instant::now() + quarantine);
     }
 
     pub(crate) fn holder(&self, name: &str) -> Option<String> {

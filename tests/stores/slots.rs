@@ -20,7 +20,7 @@ async fn churn(locker: &Locker) {
     let churn = async |task: u32| {
         for round in 0..u32::MAX {
             match locker.acquire(&format!("short{task}-{round}")).await {
-                Ok(guard) if task % 2 == 0 => drop(guard.release().await),
+                Ok(guard) if task.is_multiple_of(2) => drop(guard.release().await),
                 result => drop(result),
             }
         }

@@ -153,7 +153,7 @@ impl Load {
         for _ in 0..tasks {
             let (caller, locker, stem) = self.next_call();
             self.tasks.spawn(async move {
-                for round in 0_u64.. {
+                for round in 0..u64::MAX {
                     caller.call(&locker, &format!("{stem}:{round}")).await;
                     // A call can fail without any wait.
                     sleep(Duration::from_millis(1)).await;

@@ -121,10 +121,10 @@ impl Member {
 
     /// Once the member has replied, its TLS settings cannot be the cause of a closed connection.
     fn with_advice(&self, mut failure: NodeFailure) -> NodeFailure {
-        if let NodeFailure::Disconnected { cause } = &mut failure {
-            if self.state().last_reply.is_none() {
-                cause.push_str(&tls_advice(cause, self.url.starts_with("https:")));
-            }
+        if let NodeFailure::Disconnected { cause } = &mut failure
+            && self.state().last_reply.is_none()
+        {
+            cause.push_str(&tls_advice(cause, self.url.starts_with("https:")));
         }
         failure
     }

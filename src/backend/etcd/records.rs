@@ -87,10 +87,8 @@ pub(super) async fn write(claim: &Claim, key: &str, record: &NewRecord) -> Resul
         Ok(_) => true,
         Err(nodes) => !nodes.iter().any(is_refusal),
     };
-    if may_be_stored {
-        if let Some(lease) = lease {
-            lease.detach();
-        }
+    if may_be_stored && let Some(lease) = lease {
+        lease.detach();
     }
     written.map(drop)
 }

@@ -162,10 +162,10 @@ impl Request {
     ) -> Result<Option<Written>, NodeFailure> {
         // A write whose reply is lost would block the lock without granting it. If the client's
         // latest write failed, a waiter first tests on a scratch key whether writes get replies.
-        if let Some(key) = self.scratch_key.take() {
-            if self.must_check_replies(claim) {
-                check_replies(&self.store, &key).await?;
-            }
+        if let Some(key) = self.scratch_key.take()
+            && self.must_check_replies(claim)
+        {
+            check_replies(&self.store, &key).await?;
         }
 
         let expected = lock.map(|lock| lock.version);

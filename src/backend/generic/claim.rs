@@ -319,10 +319,11 @@ pub(super) async fn vacate(
 ) -> Result<bool, NodeFailure> {
     // Within a process, no write arrives late, so only the turns of waiters need a released entry.
     let may_delete = store.calls.is_in_process();
-    if let Some(version) = expected {
-        if may_delete && Queue::read(store, queue_key).await?.ids().next().is_none() {
-            return store.delete(key, version).await;
-        }
+    if let Some(version) = expected
+        && may_delete
+        && Queue::read(store, queue_key).await?.ids().next().is_none()
+    {
+        return store.delete(key, version).await;
     }
     Ok(store.put(key, expected, &unheld(String::new())).await?.is_some())
 }

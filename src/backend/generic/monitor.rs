@@ -152,10 +152,10 @@ impl Monitor {
         let received = self.calls.clock.now();
 
         // A slow round trip measures the clock poorly, so it never replaces an earlier sample.
-        if sample.is_none() || received.since(sent) < TOLERANCE {
-            if let Some(server_ms) = reply.as_ref().ok().and_then(unix_ms) {
-                sample = Some((server_ms, received));
-            }
+        if (sample.is_none() || received.since(sent) < TOLERANCE)
+            && let Some(server_ms) = reply.as_ref().ok().and_then(unix_ms)
+        {
+            sample = Some((server_ms, received));
         }
 
         // A store that only refuses writes or new holders still serves other calls, so it counts as

@@ -56,13 +56,12 @@ impl Session {
         };
 
         // One unreadable entry can fail a listing, so single reads follow a failure.
-        if should_list(names.len(), expected_entries) {
-            if let Ok(entries) = self.entries(kind, common_prefix(names), self.calls.timeout).await
-            {
-                let listing = Listing { entries: entries.len(), at: now };
-                self.listings.lock().insert(kind.namespace(), listing);
-                return names.iter().map(|name| Ok(entries.get(name).cloned())).collect();
-            }
+        if should_list(names.len(), expected_entries)
+            && let Ok(entries) = self.entries(kind, common_prefix(names), self.calls.timeout).await
+        {
+            let listing = Listing { entries: entries.len(), at: now };
+            self.listings.lock().insert(kind.namespace(), listing);
+            return names.iter().map(|name| Ok(entries.get(name).cloned())).collect();
         }
 
         self.read_each(kind, names).await

@@ -40,7 +40,7 @@ pub(super) fn id_of(owner: OwnerId) -> String {
 
 impl Queue {
     pub(super) async fn read(store: &Timed, key: &str) -> Result<Self, NodeFailure> {
-        Ok(store.get(key).await?.map(Self::parse).unwrap_or_default())
+        Ok(store.get(key).await?.map_or_default(Self::parse))
     }
 
     fn parse(stored: Stored) -> Self {

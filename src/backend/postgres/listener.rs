@@ -1,7 +1,6 @@
 //! Receives release notifications on a direct connection. Correctness does not depend on their delivery.
 
 use std::{
-    convert::Infallible,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -61,7 +60,7 @@ impl Listener {
     }
 
     /// Connects, and wakes the notified waiters until the connection fails.
-    async fn listen(&self, claims: &Claims) -> Result<Infallible, NodeFailure> {
+    async fn listen(&self, claims: &Claims) -> Result<!, NodeFailure> {
         let mut direct = self.connector.open().await?;
         let sql = format!("LISTEN quorumlock_{}", self.channel);
         loop {

@@ -1,7 +1,6 @@
 //! Client tasks that must finish even if their caller is cancelled.
 
 use std::{
-    convert::Infallible,
     future::{pending, poll_fn},
     pin::pin,
     sync::OnceLock,
@@ -94,7 +93,7 @@ impl Background {
             tokio::select! {
                 biased;
                 result = task => drop(sender.send(result)),
-                never = keep_awake(woken) => match never {},
+                never = keep_awake(woken) => never,
             }
         };
         let handle = AbortOnDropHandle::new(spawner.spawn(task.in_current_span()));
@@ -174,8 +173,8 @@ impl Background {
 
 /// One worker of a tokio runtime drives its timers and I/O. If a task blocks that worker, the idle
 /// ones take over only once a new task wakes them.
-async fn keep_awake(runtime: Option<Spawner>) -> Infallible {
-    let Some(runtime) = runtime else { return pending().await };
+async fn keep_awake(runtime: Option<Spawner>) -> ! {
+    let Some(runtime) = runtime else { pending().await };
     loop {
         sleep(WAKE_INTERVAL).await;
         runtime.spawn(async {}).await.ok();

@@ -70,11 +70,11 @@ impl<T: Clone + Send + 'static> Poller<T> {
     /// Subscribes to the round that has yet to read, or else starts a new one.
     fn join(&self, name: &str, sender: oneshot::Sender<Reading<T>>) -> Arc<Round<T>> {
         let mut latest = self.latest.lock();
-        if let Some(round) = latest.upgrade() {
-            if let Some(subscribers) = &mut *round.subscribers.lock() {
-                subscribers.entry(name.to_owned()).or_default().push(sender);
-                return Arc::clone(&round);
-            }
+        if let Some(round) = latest.upgrade()
+            && let Some(subscribers) = &mut *round.subscribers.lock()
+        {
+            subscribers.entry(name.to_owned()).or_default().push(sender);
+            return Arc::clone(&round);
         }
 
         let first = BTreeMap::from([(name.to_owned(), vec![sender])]);

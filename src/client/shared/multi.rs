@@ -351,14 +351,13 @@ impl Locker {
                 held.extend(locker.take_free_prefix::<G>(rest, defaults).boxed().await);
             }
 
-            if let [_, .., latest] = held.as_slice() {
-                if let Err(error) = overdraft.check(self, latest.borrow(), &defaults) {
-                    let name = latest.borrow().resource().to_owned();
-                    held.clear();
-                    if !self.has_headroom_within(&name, wait.saturating_sub(began.elapsed())).await
-                    {
-                        return Err(error.waited(began.elapsed()));
-                    }
+            if let [_, .., latest] = held.as_slice()
+                && let Err(error) = overdraft.check(self, latest.borrow(), &defaults)
+            {
+                let name = latest.borrow().resource().to_owned();
+                held.clear();
+                if !self.has_headroom_within(&name, wait.saturating_sub(began.elapsed())).await {
+                    return Err(error.waited(began.elapsed()));
                 }
             }
 

@@ -18,10 +18,10 @@ fn is_retryable(error: &sqlx::Error) -> bool {
     // These have a general SQLSTATE: a conflict under MariaDB's snapshot isolation, a lock wait
     // timeout, and a conflict in Group Replication.
     #[cfg(feature = "mysql")]
-    if let Some(error) = error.try_downcast_ref::<sqlx::mysql::MySqlDatabaseError>() {
-        if matches!(error.number(), 1020 | 1205 | 3101) {
-            return true;
-        }
+    if let Some(error) = error.try_downcast_ref::<sqlx::mysql::MySqlDatabaseError>()
+        && matches!(error.number(), 1020 | 1205 | 3101)
+    {
+        return true;
     }
     // SQLite reports `SQLITE_BUSY`, `SQLITE_LOCKED` and their extended codes instead of an SQLSTATE.
     let is_busy = |code: &str| matches!(code, "5" | "6" | "261" | "262" | "517");

@@ -8,7 +8,6 @@
 //! renewal nor a connection.
 
 use std::{
-    convert::Infallible,
     fs::{self, File},
     io::{self, Read},
     path::{self, Path, PathBuf},
@@ -110,7 +109,7 @@ impl Pems {
 #[derive(Clone)]
 pub(crate) struct LiveConfig {
     current: Arc<Mutex<Arc<ClientConfig>>>,
-    _stop_on_drop: Sender<Infallible>,
+    _stop_on_drop: Sender<!>,
 }
 
 impl LiveConfig {
@@ -150,7 +149,7 @@ struct Watcher {
 }
 
 impl Watcher {
-    fn spawn(self, stopped: Receiver<Infallible>) -> io::Result<()> {
+    fn spawn(self, stopped: Receiver<!>) -> io::Result<()> {
         let dispatch = current_dispatch();
         let run = move || {
             let _default = dispatch.as_ref().map(set_default);
@@ -159,7 +158,7 @@ impl Watcher {
         thread::Builder::new().name("quorumlock-tls".to_owned()).spawn(run).map(drop)
     }
 
-    fn run(mut self, stopped: &Receiver<Infallible>) {
+    fn run(mut self, stopped: &Receiver<!>) {
         let mut has_warned = false;
         while stopped.recv_timeout(REREAD_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             let result = self.reload();

@@ -4,10 +4,7 @@ use std::{fmt::Write, process::Output};
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SigningKey};
 use tokio::process::Command;
-use x509_cert::{
-    Certificate, Version,
-    der::{Decode, Encode, asn1::BitString},
-};
+use x509_cert::der::{Any, Decode, Encode, Tagged, asn1::BitString};
 
 use super::*;
 
@@ -28,11 +25,13 @@ impl Subject {
 
     /// Returns an X.509 v1 certificate in PEM format, as `openssl x509 -req` creates it before OpenSSL 3.2.
     fn v1(&self, issuer: &Self, server: &Postgres) -> String {
-        let mut certificate = Certificate::from_der(self.signed_by(issuer).der()).unwrap();
-        let tbs = &mut certificate.tbs_certificate;
-        (tbs.version, tbs.extensions) = (Version::V1, None);
+        let mut certificate = Vec::<Any>::from_der(self.signed_by(issuer).der()).unwrap();
+        let mut tbs: Vec<Any> = certificate[0].decode_as().unwrap();
+        // The version and the extensions.
+        tbs.retain(|field| !field.tag().is_context_specific());
         let signature = issuer.1.sign(&tbs.to_der().unwrap()).unwrap();
-        certificate.signature = BitString::from_bytes(&signature).unwrap();
+        certificate[0] = Any::encode_from(&tbs).unwrap();
+        certificate[2] = Any::encode_from(&BitString::from_bytes(&signature).unwrap()).unwrap();
         let mut hex = String::new();
         for byte in certificate.to_der().unwrap() {
             write!(hex, "{byte:02x}").unwrap();

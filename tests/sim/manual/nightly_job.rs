@@ -51,8 +51,7 @@ async fn hung_run_stops_the_job_unless_it_has_max_hold() {
 
     let unbounded = async |locker: &Locker| {
         let schedule = Schedule::cron("0 3 * * *", "Europe/Berlin")?;
-        locker.schedule("billing", schedule, async |_, at| bill(at).await).await?;
-        Ok(())
+        locker.schedule("billing", schedule, async |_, at| bill(at).await).await?
     };
     assert!(!runs_again(unbounded).await);
 }

@@ -132,7 +132,8 @@ async fn documented_timeout_ends_the_transaction_of_a_paused_holder() {
     let mut bob = MySqlConnection::connect(&server.url()).await.unwrap();
     let mut paused = check(alice.begin().await.unwrap(), "a", FencingToken::new(1)).await.unwrap();
     // A short limit that was set earlier could end the session of a slow test.
-    paused.execute(format!("SET SESSION {limit} = 1").as_str()).await.unwrap();
+    let shorten: &str = format!("SET SESSION {limit} = 1").leak();
+    paused.execute(shorten).await.unwrap();
 
     let later = check(bob.begin().await.unwrap(), "a", FencingToken::new(2));
     timeout(LIMIT, later).await.unwrap().unwrap().commit().await.unwrap();

@@ -14,10 +14,10 @@ impl Observation {
                 .then_some("restart or failover: the marker names another server process");
         };
 
-        if let (Some(then), Some(now)) = (&before.info.failover_epoch, &self.info.failover_epoch) {
-            if !then.continues_in(now) {
-                return Some("restart or failover: the master has a new epoch");
-            }
+        if let (Some(then), Some(now)) = (&before.info.failover_epoch, &self.info.failover_epoch)
+            && !then.continues_in(now)
+        {
+            return Some("restart or failover: the master has a new epoch");
         }
         if before.info.run_id != self.info.run_id {
             return Some("restart or replacement: the server has a new run_id");

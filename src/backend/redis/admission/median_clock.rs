@@ -68,7 +68,7 @@ impl FleetTime {
         let time = u64::try_from(parts.div_euclid(NANOS.into())).unwrap_or(u64::MAX);
 
         let (Ok(last) | Err(last)) =
-            self.last.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| {
+            self.last.try_update(Ordering::Relaxed, Ordering::Relaxed, |last| {
                 Some(next_timestamp(last, time))
             });
         next_timestamp(last, time)

@@ -243,10 +243,10 @@ impl PendingReleases {
     /// Reports a failure to the caller. The release stays pending.
     pub(super) fn unanswered(&mut self, owner: OwnerId, failure: NodeFailure) {
         self.set_progress(owner, Progress::Unsent);
-        if let Some(entry) = self.entries.get_mut(&owner) {
-            if let Some(reply_to) = entry.reply_to.take() {
-                reply_to.send(Err(failure));
-            }
+        if let Some(entry) = self.entries.get_mut(&owner)
+            && let Some(reply_to) = entry.reply_to.take()
+        {
+            reply_to.send(Err(failure));
         }
     }
 

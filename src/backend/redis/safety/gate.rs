@@ -151,11 +151,11 @@ impl Gate {
     /// Replaces the permission with that of a new verdict.
     pub(crate) fn update(&mut self, permission: Option<Permission>) {
         let marker_id = permission.as_ref().and_then(|permission| permission.marker_id.as_ref());
-        if let Some(MarkerId::Waiting(waiting)) = marker_id {
-            if self.quarantine.as_ref() != Some(waiting) {
-                self.quarantine = Some(waiting.clone());
-                self.confirmed.clear();
-            }
+        if let Some(MarkerId::Waiting(waiting)) = marker_id
+            && self.quarantine.as_ref() != Some(waiting)
+        {
+            self.quarantine = Some(waiting.clone());
+            self.confirmed.clear();
         }
         self.permission = permission;
     }

@@ -73,10 +73,10 @@ impl Commands {
 
 /// Classifies a setup failure as permanent or retryable.
 pub(super) fn cannot_serve(failure: &NodeFailure) -> NodeFailure {
-    if let NodeFailure::Unreachable { cause } | NodeFailure::Disconnected { cause } = failure {
-        if is_closed(cause) {
-            return unreachable(CLOSED_IN_HANDSHAKE);
-        }
+    if let NodeFailure::Unreachable { cause } | NodeFailure::Disconnected { cause } = failure
+        && is_closed(cause)
+    {
+        return unreachable(CLOSED_IN_HANDSHAKE);
     }
     if let NodeFailure::Unreachable { .. } = failure {
         return failure.clone();

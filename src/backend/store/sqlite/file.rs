@@ -144,10 +144,10 @@ impl Database {
     /// Checks that [`create`](Self::create) would succeed.
     pub(super) fn check_directory(&self) -> io::Result<()> {
         #[cfg(unix)]
-        if self.path.is_absolute() {
-            if let Some(directory) = self.path.parent() {
-                rustix::fs::access(directory, rustix::fs::Access::WRITE_OK)?;
-            }
+        if self.path.is_absolute()
+            && let Some(directory) = self.path.parent()
+        {
+            rustix::fs::access(directory, rustix::fs::Access::WRITE_OK)?;
         }
         Ok(())
     }

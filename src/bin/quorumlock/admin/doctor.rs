@@ -62,10 +62,10 @@ async fn print_status(survey: &Survey, observer: Option<&Locker>, format: Format
 
     // Print everything as JSON, or only the nodes as a table.
     show(format.json, &all, "/nodes", &["node", "state"]);
-    if !format.json {
-        if let Some(explanation) = explanation {
-            write(format!("\njob records: {explanation}\n"));
-        }
+    if !format.json
+        && let Some(explanation) = explanation
+    {
+        write(format!("\njob records: {explanation}\n"));
     }
 }
 

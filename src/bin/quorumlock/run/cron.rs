@@ -164,7 +164,7 @@ impl Runner<'_> {
             End::Lost if job.is_some_and(Job::is_drain_over) => {
                 "terminated the command because it did not finish while draining".to_owned()
             }
-            End::Lost => job.map(Job::explain_loss).unwrap_or_default(),
+            End::Lost => job.map_or_default(Job::explain_loss),
             End::MaxHold => {
                 "terminated the command because it ran for longer than --max-hold".to_owned()
             }

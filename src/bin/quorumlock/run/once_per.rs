@@ -220,13 +220,11 @@ async fn abort_reason(
 
 /// Replaces the library's name for the period with the flag that set it.
 fn name_the_flag(mut error: AcquireError) -> AcquireError {
-    if let AcquireError::Options(
-        OptionsError::Zero { name } | OptionsError::TooShort { name, .. },
-    ) = &mut error
+    if let AcquireError::Options(OptionsError::Zero { name } | OptionsError::TooShort { name, .. }) =
+        &mut error
+        && *name == "period"
     {
-        if *name == "period" {
-            *name = "--once-per";
-        }
+        *name = "--once-per";
     }
     error
 }

@@ -125,10 +125,10 @@ impl History {
         }
 
         // This replica has the lock, so a run that is still open has ended.
-        if let Some(run) = &mut self.run {
-            if run.outcome == JobOutcome::Running {
-                run.outcome = outcome;
-            }
+        if let Some(run) = &mut self.run
+            && run.outcome == JobOutcome::Running
+        {
+            run.outcome = outcome;
         }
     }
 

@@ -140,10 +140,10 @@ impl Locker {
                 return Ok(None);
             };
 
-            if let Ok(stored) = self.read_request(RecordKind::Trigger, name).await {
-                if update.is_overtaken_by(stored) {
-                    return Ok(Some(stored));
-                }
+            if let Ok(stored) = self.read_request(RecordKind::Trigger, name).await
+                && update.is_overtaken_by(stored)
+            {
+                return Ok(Some(stored));
             }
 
             // If a node refused a withdrawal as outdated, a replica may have started the run. A

@@ -3,7 +3,7 @@
 //! The *pause* record is open while the job is paused. The *trigger* record holds an operator's
 //! request for a run, and is updated when that run starts or is withdrawn.
 
-use std::{convert::Infallible, future::pending, sync::Arc};
+use std::{future::pending, sync::Arc};
 
 use tokio::sync::Notify;
 use tokio_util::sync::DropGuard;
@@ -56,7 +56,7 @@ impl Monitor {
 
     /// Reads the job's records repeatedly, at the pace of the client's poller, and publishes each
     /// read in `self.polled`. Rewrites a pause or trigger record that the servers have rolled back.
-    async fn run(&self) -> Infallible {
+    async fn run(&self) -> ! {
         loop {
             // Subscribe before reading, so that no change after the read is missed.
             let change = self.locker.backend.subscribe(&RecordKind::STATES, &self.name).await;

@@ -22,7 +22,7 @@ pub(crate) mod term;
 mod membership;
 mod balancer;
 
-use std::{convert::Infallible, fmt::Display, pin::pin, sync::Arc, time::Duration};
+use std::{fmt::Display, pin::pin, sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use tokio::{sync::mpsc::unbounded_channel, time::timeout};
@@ -230,7 +230,7 @@ impl Locker {
         name: &str,
         count: usize,
         work: impl AsyncFnOnce(&PartitionGuard, usize) + Clone,
-    ) -> Result<Infallible, LeadError> {
+    ) -> Result<!, LeadError> {
         let (sender, mut acquired) = unbounded_channel();
         let mut balancing =
             Balancer::new(self, name, count, FIXED_DRAIN_TIMEOUT, sender)?.run().boxed();
@@ -263,7 +263,7 @@ where
 async fn run_borrowed(term: Term, work: impl AsyncFnOnce(&PartitionGuard, usize)) {
     let work = async move |guard: PartitionGuard, partition| {
         work(&guard, partition).await;
-        Ok::<_, Infallible>(())
+        Ok::<_, !>(())
     };
     term.run(work).await;
 }

@@ -77,6 +77,7 @@ impl Locker {
     /// # Ok(())
     /// # }
     /// ```
+    #[expect(clippy::result_large_err, reason = "the error returns the guard")]
     pub async fn downgrade(&self, guard: FencedGuard) -> Result<LockGuard, DowngradeError> {
         // Awaiting the gate's release could outlast the slot, and leave no guard to return.
         let slot = self.slot_under(&guard).boxed().await;

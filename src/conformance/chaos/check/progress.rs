@@ -61,10 +61,10 @@ impl Progress {
     /// The caller must pass every entry of the history, in order.
     pub(in super::super) fn observe(&mut self, entry: &Entry) {
         // A renewal names only its hold, which may have been granted before the faults ended.
-        if let Event::Granted { hold, lock, .. } = &entry.event {
-            if self.locks.contains(lock) {
-                self.holds.insert(*hold, lock.clone());
-            }
+        if let Event::Granted { hold, lock, .. } = &entry.event
+            && self.locks.contains(lock)
+        {
+            self.holds.insert(*hold, lock.clone());
         }
 
         // Only an entry after the end of the faults shows a recovery.

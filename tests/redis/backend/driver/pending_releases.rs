@@ -105,7 +105,7 @@ async fn a_node_that_keeps_losing_its_connection_keeps_no_key() {
         let mut locks = 0_u32;
         while locks <= 20 || Instant::now() < until {
             let guard = locker.acquire(&format!("r{}", locks % 7)).await.unwrap();
-            if locks % 2 == 0 {
+            if locks.is_multiple_of(2) {
                 // The node that loses its connection may have been part of the quorum.
                 assert!(!guard.release().await.is_err_and(|error| error.is_lost()));
             }

@@ -361,10 +361,11 @@ fn kind(outcome: &Outcome) -> &'static str {
 pub(crate) fn order_first_requests<'a>(requests: impl Iterator<Item = &'a mut TestOperation>) {
     let mut asked = BTreeSet::new();
     for request in requests {
-        if let TestOperation::Acquire { key, owner, number, .. } = request {
-            if *number > 0 && !asked.insert((*key, *owner)) {
-                *number = 2;
-            }
+        if let TestOperation::Acquire { key, owner, number, .. } = request
+            && *number > 0
+            && !asked.insert((*key, *owner))
+        {
+            *number = 2;
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::{
 };
 
 async fn leader(locker: &Locker) -> String {
-    locker.holder("r").await.unwrap().map(|holder| holder.identity().to_owned()).unwrap_or_default()
+    locker.holder("r").await.unwrap().map_or_default(|holder| holder.identity().to_owned())
 }
 
 async fn revoke(locker: &Locker) {

@@ -66,7 +66,7 @@ impl<'a> Parsed<'a> {
     }
 
     fn tbs(&self) -> &TbsCertificate {
-        &self.fields.tbs_certificate
+        self.fields.tbs_certificate()
     }
 }
 
@@ -122,7 +122,7 @@ impl Chain<'_> {
                 return is_trusted.then_some(()).ok_or(CertificateError::UnknownIssuer);
             }
             // A v1 certificate cannot say that it is a CA, so it is one only as a root.
-            let is_v1 = tbs.version == Version::V1 && tbs.extensions.is_none();
+            let is_v1 = tbs.version() == Version::V1 && tbs.extensions().is_none();
             let may_issue = is_ca(tbs, depth) || (is_root && is_v1);
             if !(may_issue && self.has_issued(tbs, subject) && self.permits(issuer, &path, name)) {
                 break;
@@ -143,7 +143,9 @@ impl Chain<'_> {
         path: &[&Parsed<'_>],
         name: Option<&ServerName<'_>>,
     ) -> bool {
-        let Ok(Some((_, constraints))) = issuer.tbs().get::<NameConstraints>() else { return true };
+        let Ok(Some((_, constraints))) = issuer.tbs().get_extension::<NameConstraints>() else {
+            return true;
+        };
         let subjects: Vec<_> = path.iter().map(|it| it.tbs()).collect();
         let issuers: Vec<_> = subjects.iter().copied().skip(1).chain([issuer.tbs()]).collect();
         !repeats_issuer(&issuers)
@@ -176,24 +178,24 @@ impl Chain<'_> {
 
     fn has_issued(&self, issuer: &TbsCertificate, subject: &Parsed<'_>) -> bool {
         let Parsed { message, fields: subject, .. } = subject;
-        if issuer.subject != subject.tbs_certificate.issuer
+        if issuer.subject() != subject.tbs_certificate().issuer()
             || self.check_usable(issuer).is_err()
-            || subject.signature_algorithm != subject.tbs_certificate.signature
-            || subject.signature.has_unused_bits()
+            || subject.signature_algorithm() != subject.tbs_certificate().signature()
+            || subject.signature().has_unused_bits()
         {
             return false;
         }
         self.algorithms.iter().any(|algorithm| {
-            is_algorithm(&subject.signature_algorithm, &algorithm.signature_alg_id())
-                && is_signature(issuer, *algorithm, message, subject.signature.raw_bytes())
+            is_algorithm(subject.signature_algorithm(), &algorithm.signature_alg_id())
+                && is_signature(issuer, *algorithm, message, subject.signature().raw_bytes())
         })
     }
 
     fn check_current(&self, tbs: &TbsCertificate) -> Result<(), CertificateError> {
-        if self.now.as_secs() < tbs.validity.not_before.to_unix_duration().as_secs() {
+        if self.now.as_secs() < tbs.validity().not_before.to_unix_duration().as_secs() {
             return Err(CertificateError::NotValidYet);
         }
-        if self.now.as_secs() >= tbs.validity.not_after.to_unix_duration().as_secs() {
+        if self.now.as_secs() >= tbs.validity().not_after.to_unix_duration().as_secs() {
             return Err(CertificateError::Expired);
         }
         Ok(())
@@ -211,14 +213,14 @@ impl Chain<'_> {
             SubjectAltName::OID,
             NameConstraints::OID,
         ];
-        if tbs.extensions.iter().flatten().any(|extension| {
+        if tbs.extensions().into_iter().flatten().any(|extension| {
             UNEVALUATED.contains(&extension.extn_id)
                 || (extension.critical && !known.contains(&extension.extn_id))
         }) {
             return Err(CertificateError::UnhandledCriticalExtension);
         }
         let is_for_servers = tbs
-            .get::<ExtendedKeyUsage>()
+            .get_extension::<ExtendedKeyUsage>()
             .is_ok_and(|usage| usage.is_none_or(|(_, usage)| usage.0.contains(&ID_KP_SERVER_AUTH)));
         is_for_servers.then_some(()).ok_or(CertificateError::InvalidPurpose)
     }
@@ -228,20 +230,20 @@ impl Chain<'_> {
 fn repeats_issuer(issuers: &[&TbsCertificate]) -> bool {
     issuers.iter().enumerate().any(|(at, issuer)| {
         issuers.iter().take(at).any(|it| {
-            it.subject == issuer.subject
-                && it.subject_public_key_info == issuer.subject_public_key_info
+            it.subject() == issuer.subject()
+                && it.subject_public_key_info() == issuer.subject_public_key_info()
         })
     })
 }
 
 /// Whether the names are valid, and each extension that OpenSSL decodes is valid and occurs at most once.
 fn is_well_formed(tbs: &TbsCertificate) -> bool {
-    let mut types = tbs.extensions.iter().flatten().filter(|it| it.extn_id == NS_CERT_TYPE);
-    tbs.get::<BasicConstraints>().is_ok()
+    let mut types = tbs.extensions().into_iter().flatten().filter(|it| it.extn_id == NS_CERT_TYPE);
+    tbs.get_extension::<BasicConstraints>().is_ok()
         && has_valid_names(tbs)
-        && tbs.get::<SubjectKeyIdentifier>().is_ok()
-        && tbs.get::<NameConstraints>().is_ok()
-        && tbs.get::<CrlDistributionPoints>().is_ok_and(|points| {
+        && tbs.get_extension::<SubjectKeyIdentifier>().is_ok()
+        && tbs.get_extension::<NameConstraints>().is_ok()
+        && tbs.get_extension::<CrlDistributionPoints>().is_ok_and(|points| {
             let mut points = points.iter().flat_map(|(_, points)| &points.0);
             points.all(|it| it.distribution_point.is_some() || it.crl_issuer.is_some())
         })
@@ -257,42 +259,46 @@ fn is_server(tbs: &TbsCertificate) -> bool {
     let has_server_bit = |der: &[u8]| {
         BitStringRef::from_der(der).is_ok_and(|types| types.bits().nth(1) == Some(true))
     };
-    let mut types = tbs.extensions.iter().flatten().filter(|it| it.extn_id == NS_CERT_TYPE);
-    tbs.get::<KeyUsage>().is_ok_and(|usage| usage.is_none_or(allows_tls))
+    let mut types = tbs.extensions().into_iter().flatten().filter(|it| it.extn_id == NS_CERT_TYPE);
+    tbs.get_extension::<KeyUsage>().is_ok_and(|usage| usage.is_none_or(allows_tls))
         && types.all(|it| has_server_bit(it.extn_value.as_bytes()))
 }
 
 /// Only the server's key needs this check, because ring refuses a short key when it verifies an issuer's signature.
 fn has_short_key(tbs: &TbsCertificate) -> bool {
-    let key = &tbs.subject_public_key_info;
+    let key = tbs.subject_public_key_info();
     [RSA_ENCRYPTION, ID_RSASSA_PSS].contains(&key.algorithm.oid)
-        && !<[UintRef<'_>; 2]>::from_der(key.subject_public_key.raw_bytes())
-            .is_ok_and(|[modulus, _]| modulus.as_bytes().len() >= MIN_RSA_BYTES)
+        && !Vec::<UintRef<'_>>::from_der(key.subject_public_key.raw_bytes()).is_ok_and(
+            |it| matches!(it[..], [modulus, _] if modulus.as_bytes().len() >= MIN_RSA_BYTES),
+        )
 }
 
 pub(super) fn is_self_signed(certificate: &[u8]) -> bool {
-    Certificate::from_der(certificate).is_ok_and(|it| is_own_issuer(&it.tbs_certificate))
+    Certificate::from_der(certificate).is_ok_and(|it| is_own_issuer(it.tbs_certificate()))
 }
 
 /// As in OpenSSL, a root's own signature is not verified. Older roots use SHA-1, which ring does not offer here.
 fn is_own_issuer(tbs: &TbsCertificate) -> bool {
-    tbs.issuer == tbs.subject && names_issuer(tbs, tbs)
+    tbs.issuer() == tbs.subject() && names_issuer(tbs, tbs)
 }
 
 /// Whether `issuer` has the name, key type and identifiers that `subject` specifies.
 fn names_issuer(subject: &TbsCertificate, issuer: &TbsCertificate) -> bool {
     let is_identified = |(_, authority): (bool, AuthorityKeyIdentifier)| {
-        let keys =
-            authority.key_identifier.zip(issuer.get::<SubjectKeyIdentifier>().ok().flatten());
+        let keys = authority
+            .key_identifier
+            .zip(issuer.get_extension::<SubjectKeyIdentifier>().ok().flatten());
         let mut names = authority.authority_cert_issuer.iter().flatten();
         keys.is_none_or(|(named, (_, own))| named == own.0)
-            && authority.authority_cert_serial_number.is_none_or(|it| it == issuer.serial_number)
+            && authority.authority_cert_serial_number.is_none_or(|it| it == *issuer.serial_number())
             && names
-                .all(|it| !matches!(it, GeneralName::DirectoryName(name) if !is_same_name(name, &issuer.issuer)))
+                .all(|it| !matches!(it, GeneralName::DirectoryName(name) if !is_same_name(name, issuer.issuer())))
     };
-    is_same_name(&subject.issuer, &issuer.subject)
-        && can_sign(issuer.subject_public_key_info.algorithm.oid, subject.signature.oid)
-        && subject.get::<AuthorityKeyIdentifier>().is_ok_and(|it| it.is_none_or(is_identified))
+    is_same_name(subject.issuer(), issuer.subject())
+        && can_sign(issuer.subject_public_key_info().algorithm.oid, subject.signature().oid)
+        && subject
+            .get_extension::<AuthorityKeyIdentifier>()
+            .is_ok_and(|it| it.is_none_or(is_identified))
 }
 
 fn can_sign(key: ObjectIdentifier, signature: ObjectIdentifier) -> bool {
@@ -302,15 +308,22 @@ fn can_sign(key: ObjectIdentifier, signature: ObjectIdentifier) -> bool {
 
 /// Whether the certificate may issue a chain with `depth` intermediates below it.
 fn is_ca(tbs: &TbsCertificate, depth: u8) -> bool {
-    let Ok(Some((_, constraints))) = tbs.get::<BasicConstraints>() else { return false };
+    let Ok(Some((_, constraints))) = tbs.get_extension::<BasicConstraints>() else { return false };
     constraints.ca
         && constraints.path_len_constraint.is_none_or(|max| depth <= max)
-        && tbs.get::<KeyUsage>().is_ok_and(|usage| usage.is_none_or(|(_, it)| it.key_cert_sign()))
+        && tbs
+            .get_extension::<KeyUsage>()
+            .is_ok_and(|usage| usage.is_none_or(|(_, it)| it.key_cert_sign()))
 }
 
 /// Returns the certificate's `SubjectPublicKeyInfo` in DER format.
 pub(super) fn public_key(certificate: &[u8]) -> Option<Vec<u8>> {
-    Certificate::from_der(certificate).ok()?.tbs_certificate.subject_public_key_info.to_der().ok()
+    Certificate::from_der(certificate)
+        .ok()?
+        .tbs_certificate()
+        .subject_public_key_info()
+        .to_der()
+        .ok()
 }
 
 /// Whether the certificate's key made this signature.
@@ -321,7 +334,7 @@ pub(super) fn has_signed(
     signature: &[u8],
 ) -> bool {
     Certificate::from_der(certificate)
-        .is_ok_and(|signer| is_signature(&signer.tbs_certificate, algorithm, message, signature))
+        .is_ok_and(|signer| is_signature(signer.tbs_certificate(), algorithm, message, signature))
 }
 
 fn is_signature(
@@ -330,7 +343,7 @@ fn is_signature(
     message: &[u8],
     signature: &[u8],
 ) -> bool {
-    let key = &signer.subject_public_key_info;
+    let key = signer.subject_public_key_info();
     is_algorithm(&key.algorithm, &algorithm.public_key_alg_id())
         && algorithm
             .verify_signature(key.subject_public_key.raw_bytes(), message, signature)

@@ -16,10 +16,10 @@ use x509_cert::{
     name::Name,
 };
 
-const EMAIL: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber::N1 };
-const DNS: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber::N2 };
-const URI: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber::N6 };
-const IP: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber::N7 };
+const EMAIL: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber(1) };
+const DNS: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber(2) };
+const URI: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber(6) };
+const IP: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber(7) };
 const SMTP_UTF8_MAILBOX: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.8.9");
 
 /// Replaces [`SubjectAltName`], which refuses the non-ASCII text that OpenSSL allows.
@@ -30,6 +30,8 @@ impl AssociatedOid for AlternativeNames<'_> {
 }
 
 impl<'a> Decode<'a> for AlternativeNames<'a> {
+    type Error = der::Error;
+
     fn decode<R: Reader<'a>>(reader: &mut R) -> der::Result<Self> {
         let names = Vec::<AnyRef<'a>>::decode(reader)?;
         for name in names.iter().filter(|it| ![EMAIL, DNS, URI].contains(&it.tag())) {
@@ -74,8 +76,8 @@ fn text(value: &Any) -> Option<String> {
 
 /// Returns the sorted attributes of each relative distinguished name, or `None` if a value is invalid.
 fn canonical(name: &Name) -> Option<Vec<Vec<(ObjectIdentifier, Value<'_>)>>> {
-    let parts = name.0.iter().filter(|part| !part.0.is_empty()).map(|part| {
-        let attributes = part.0.iter().map(|it| Some((it.oid, Value::new(&it.value)?)));
+    let parts = name.iter_rdn().filter(|part| !part.is_empty()).map(|part| {
+        let attributes = part.iter().map(|it| Some((it.oid, Value::new(&it.value)?)));
         let mut attributes = attributes.collect::<Option<Vec<_>>>()?;
         attributes.sort();
         Some(attributes)
@@ -89,7 +91,7 @@ pub(super) fn is_same_name(left: &Name, right: &Name) -> bool {
 
 /// An invalid issuer name needs no check, because it matches no certificate.
 pub(super) fn has_valid_names(tbs: &TbsCertificate) -> bool {
-    canonical(&tbs.subject).is_some() && tbs.get::<AlternativeNames<'_>>().is_ok()
+    canonical(tbs.subject()).is_some() && tbs.get_extension::<AlternativeNames<'_>>().is_ok()
 }
 
 /// Applies name constraints to the names that rustls ignores. `path` starts with the server.
@@ -153,7 +155,7 @@ fn matches_address(base: &str, local: &str, host: &str) -> bool {
 }
 
 fn has_utf8_mailbox(tbs: &TbsCertificate) -> bool {
-    let Ok(extension) = tbs.get::<AlternativeNames<'_>>() else { return true };
+    let Ok(extension) = tbs.get_extension::<AlternativeNames<'_>>() else { return true };
     extension.iter().flat_map(|(_, names)| &names.0).any(|name| {
         let name = name.to_der().and_then(|der| GeneralName::from_der(&der));
         matches!(name, Ok(GeneralName::OtherName(it)) if it.type_id == SMTP_UTF8_MAILBOX)
@@ -162,7 +164,7 @@ fn has_utf8_mailbox(tbs: &TbsCertificate) -> bool {
 
 /// The common names that are subject to DNS name constraints, in lower case, or `None` if one is malformed.
 fn common_host_names(tbs: &TbsCertificate) -> Option<Vec<String>> {
-    let names = tbs.get::<AlternativeNames<'_>>().ok()?;
+    let names = tbs.get_extension::<AlternativeNames<'_>>().ok()?;
     if names.is_some_and(|(_, names)| names.0.iter().any(|it| it.tag() == DNS)) {
         return Some(Vec::new());
     }
@@ -186,13 +188,12 @@ fn email_name(name: &GeneralName) -> Option<&str> {
 
 /// The values of one type in the subject's name.
 fn attributes(tbs: &TbsCertificate, oid: ObjectIdentifier) -> impl Iterator<Item = &Any> {
-    let all = tbs.subject.0.iter().flat_map(|part| part.0.iter());
-    all.filter(move |it| it.oid == oid).map(|it| &it.value)
+    tbs.subject().iter().filter(move |it| it.oid == oid).map(|it| &it.value)
 }
 
 /// The common name counts only if no alternative name has the host's type, which is DNS name or IP address.
 pub(super) fn has_name(tbs: &TbsCertificate, host: &str) -> bool {
-    let Ok(extension) = tbs.get::<AlternativeNames<'_>>() else { return false };
+    let Ok(extension) = tbs.get_extension::<AlternativeNames<'_>>() else { return false };
     let ip = host.parse().ok().map(|ip| match ip {
         IpAddr::V4(ip) => ip.octets().to_vec(),
         IpAddr::V6(ip) => ip.octets().to_vec(),

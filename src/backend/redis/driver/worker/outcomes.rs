@@ -45,12 +45,13 @@ impl<N: Node> Worker<N> {
 
         // A renewal that finds no key needs the node's marker to distinguish a deletion from data loss. If
         // the marker is unknown, inspect the node and repeat the renewal once.
-        if let Connection::Open { link, .. } = &self.connection {
-            if *outcome == Ok(Answer::Missing) && self.needs_recheck(&request) {
-                self.admission.inspect(link, REPLY_TIMEOUT);
-                let request = LockRequest { is_rechecked: true, ..*request };
-                return self.defer(request, "the key is missing, and the marker is unknown");
-            }
+        if let Connection::Open { link, .. } = &self.connection
+            && *outcome == Ok(Answer::Missing)
+            && self.needs_recheck(&request)
+        {
+            self.admission.inspect(link, REPLY_TIMEOUT);
+            let request = LockRequest { is_rechecked: true, ..*request };
+            return self.defer(request, "the key is missing, and the marker is unknown");
         }
 
         // If a quarantined node has lost the holder's key, send a refill, which sets the key again.

@@ -29,10 +29,10 @@ impl<N: Node> Worker<N> {
     /// Returns the state of a node that is connected and replies in time.
     fn responsive_state(&self) -> NodeState {
         let node_state = self.admission.node_state();
-        if *node_state == NodeState::Voting {
-            if let Some(unwritable) = self.writability.state() {
-                return unwritable;
-            }
+        if *node_state == NodeState::Voting
+            && let Some(unwritable) = self.writability.state()
+        {
+            return unwritable;
         }
 
         // A missing ACL permission or a loading server also keeps releases pending, and only the

@@ -292,10 +292,10 @@ impl Restorer {
             *cursor = next;
 
             // The stored cursor must not pass a record that is still missing.
-            if missing.is_empty() {
-                if let Some(cursor) = cursor {
-                    self.store(transfer, &Stage::At(cursor.clone()));
-                }
+            if missing.is_empty()
+                && let Some(cursor) = cursor
+            {
+                self.store(transfer, &Stage::At(cursor.clone()));
             }
         }
         Ok(())

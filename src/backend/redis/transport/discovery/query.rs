@@ -67,10 +67,10 @@ impl Querier {
         addresses: impl FnOnce() -> Vec<Server>,
         idle: Option<PeerConnection>,
     ) -> Result<(PeerConnection, Report), NodeFailure> {
-        if let Some(connection) = idle {
-            if let Ok(reply) = self.query_over(connection, address).await {
-                return Ok(reply);
-            }
+        if let Some(connection) = idle
+            && let Ok(reply) = self.query_over(connection, address).await
+        {
+            return Ok(reply);
         }
         let socket = Box::pin(self.connector.open(&addresses(), Purpose::Discovery)).await?;
         let connection = PeerConnection { socket, roster: None, last_used: Instant::now() };

@@ -2,7 +2,6 @@
 
 use std::{
     cell::RefCell,
-    convert::Infallible,
     future::pending,
     io::{self, IsTerminal},
     time::Duration,
@@ -45,14 +44,14 @@ impl Observer {
         tokio::select! {
             // The progress line must include a stall that has just ended.
             biased;
-            never = self.detect_stalls() => match never {},
-            never = self.watch_nodes(locker) => match never {},
-            never = self.show_progress() => match never {},
+            never = self.detect_stalls() => never,
+            never = self.watch_nodes(locker) => never,
+            never = self.show_progress() => never,
             () = self.permanent_error() => {}
         }
     }
 
-    async fn detect_stalls(&self) -> Infallible {
+    async fn detect_stalls(&self) -> ! {
         loop {
             let due = self.now().saturating_add(TICK);
             sleep(TICK).await;
@@ -64,7 +63,7 @@ impl Observer {
         }
     }
 
-    async fn watch_nodes(&self, locker: &Locker) -> Infallible {
+    async fn watch_nodes(&self, locker: &Locker) -> ! {
         let nodes = locker.nodes();
         let mut changes = locker.node_events();
         while let Some(status) = changes.next().await {
@@ -76,7 +75,7 @@ impl Observer {
         pending().await
     }
 
-    async fn show_progress(&self) -> Infallible {
+    async fn show_progress(&self) -> ! {
         let seconds = if io::stderr().is_terminal() { 1 } else { 5 };
         let mut ticks = interval(Duration::from_secs(seconds));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);

@@ -6,7 +6,6 @@
 
 use std::{
     cell::RefCell,
-    convert::Infallible,
     rc::{Rc, Weak},
     time::Duration,
 };
@@ -63,7 +62,7 @@ impl<'a> Workload<'a> {
         let error = tokio::select! {
             (error, ..) = select_all(holds) => error.to_string(),
             (error, ..) = select_all(runs) => error.to_string(),
-            never = self.keep_replacing(fleet, ttl) => match never {},
+            never = self.keep_replacing(fleet, ttl) => never,
         };
         self.observer.seen.borrow_mut().permanent_error.get_or_insert(error);
     }
@@ -101,7 +100,7 @@ impl<'a> Workload<'a> {
         names.find(is_own).unwrap_or_default()
     }
 
-    async fn keep_replacing(&self, fleet: &Fleet, ttl: Duration) -> Infallible {
+    async fn keep_replacing(&self, fleet: &Fleet, ttl: Duration) -> ! {
         loop {
             // The same settings worked for the connected clients, so the next client may succeed.
             if let Err(cause) = self.connect_and_run(fleet, ttl).await {

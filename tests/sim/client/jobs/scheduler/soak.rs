@@ -29,16 +29,16 @@ async fn no_occurrence_is_skipped_or_repeated() {
         let at = index * PERIOD;
         job.until(at - 1).await;
         sleep(Duration::from_millis(rng.random_range(0..2_500))).await;
-        if let Ok(node @ 0..3) = usize::try_from(index % 30 / 2) {
-            if index % 2 == 0 {
-                job.cluster.crash(node);
-                job.cluster.restart(node);
-            }
+        if let Ok(node @ 0..3) = usize::try_from(index % 30 / 2)
+            && index % 2 == 0
+        {
+            job.cluster.crash(node);
+            job.cluster.restart(node);
         }
         (0..3).filter(|_| rng.random_bool(0.4)).for_each(|node| job.cluster.freeze(node));
         sleep(Duration::from_millis(rng.random_range(0..1_500))).await;
         (0..3).for_each(|node| job.cluster.thaw(node));
-        let is_due = !is_paused && replicas.iter().any(|(period, _)| at % period == 0);
+        let is_due = !is_paused && replicas.iter().any(|(period, _)| at.is_multiple_of(*period));
         is_short_known = uses_short(&replicas) || is_short_known && !is_due;
         let is_missed = !is_due && !is_paused && is_short_known;
         let mut expected = Vec::from_iter(is_due.then_some(at));

@@ -9,9 +9,9 @@ use std::{
 use rcgen::{KeyPair, PublicKeyData, SigningKey};
 use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer, pem::PemObject};
 use x509_cert::{
-    Certificate, TbsCertificate, Version,
+    TbsCertificate, Version,
     der::{
-        Any, Decode, Encode,
+        Any, Decode, Encode, Tag, TagNumber,
         asn1::{BitString, OctetString, UtcTime},
         oid::{
             AssociatedOid, ObjectIdentifier,
@@ -25,7 +25,7 @@ use x509_cert::{
         Extension,
         pkix::{AuthorityKeyIdentifier, BasicConstraints, SubjectKeyIdentifier},
     },
-    name::Name,
+    name::{Name, RelativeDistinguishedName},
     spki::{AlgorithmIdentifierOwned, SubjectPublicKeyInfoOwned},
     time::{Time, Validity},
 };
@@ -59,10 +59,19 @@ pub(super) fn openssl(arguments: impl FnOnce(&mut Command) -> &mut Command) -> O
         .expect("this test needs the `openssl` command of OpenSSL 3 or later")
 }
 
+/// The fields of a `TbsCertificate` that do not depend on the keys or the issuer.
+#[derive(Clone)]
+pub(super) struct Fields {
+    pub(super) version: Version,
+    pub(super) validity: Validity,
+    pub(super) subject: Vec<RelativeDistinguishedName>,
+    pub(super) extensions: Option<Vec<Extension>>,
+}
+
 #[derive(Clone)]
 #[expect(clippy::struct_excessive_bools, reason = "independent options")]
 pub(super) struct Draft {
-    pub(super) tbs: TbsCertificate,
+    pub(super) tbs: Fields,
     pub(super) key: usize,
     pub(super) edit_public_key: fn(&mut SubjectPublicKeyInfoOwned),
     /// Whether the signature covers the DER encoding instead of the bytes in the certificate.
@@ -86,17 +95,11 @@ impl Draft {
         let is_root = position + 1 == length;
         let name = if position == 0 { "a.db.test".to_owned() } else { format!("CA {position}") };
         let mut draft = Self {
-            tbs: TbsCertificate {
+            tbs: Fields {
                 version: Version::V3,
-                serial_number: 1_u8.into(),
-                signature: algorithm(position),
-                issuer: Name::default(),
-                validity: Validity { not_before: time(NOW - 1000), not_after: time(NOW + 1000) },
+                validity: Validity::new(time(NOW - 1000), time(NOW + 1000)),
                 // Distinct names let all cases share one bundle.
-                subject: format!("CN={name},O=case {case}").parse().unwrap(),
-                subject_public_key_info: public_key(position),
-                issuer_unique_id: None,
-                subject_unique_id: None,
+                subject: parts(&format!("CN={name},O=case {case}")),
                 extensions: None,
             },
             key: position,
@@ -144,8 +147,8 @@ impl Draft {
 
     /// Replaces the attributes after the first, which identifies the case.
     pub(super) fn rename(&mut self, name: &str) {
-        self.tbs.subject.0.truncate(1);
-        self.tbs.subject.0.extend(name.parse::<Name>().unwrap().0);
+        self.tbs.subject.truncate(1);
+        self.tbs.subject.extend(parts(name));
     }
 
     /// Returns the twin, if there is one, and then this certificate.
@@ -160,27 +163,44 @@ impl Draft {
 
     pub(super) fn sign(&self, issuer: &Self) -> CertificateDer<'static> {
         let signer = self.signer.unwrap_or(issuer.key);
-        let mut tbs = self.tbs.clone();
-        tbs.issuer = issuer.tbs.subject.clone();
+        let mut issuer_name = issuer.tbs.subject.clone();
         if self.is_misnamed {
-            tbs.issuer.0.truncate(1);
+            issuer_name.truncate(1);
         }
-        tbs.subject_public_key_info = public_key(self.key);
-        (self.edit_public_key)(&mut tbs.subject_public_key_info);
-        tbs.signature = algorithm(signer);
-        tbs.signature.oid = self.inner_algorithm.unwrap_or(tbs.signature.oid);
+        let mut key = public_key(self.key);
+        (self.edit_public_key)(&mut key);
+        let mut inner = algorithm(signer);
+        inner.oid = self.inner_algorithm.unwrap_or(inner.oid);
+
+        let Fields { version, validity, subject, extensions } = &self.tbs;
+        let serial_number = 1_u8;
+        let mut tbs = Vec::new();
+        tbs.extend((*version != Version::V1).then(|| explicit(0, version)));
+        tbs.extend([any(&serial_number), any(&inner), any(&issuer_name)]);
+        tbs.extend([any(validity), any(subject), any(&key)]);
+        tbs.extend(extensions.iter().map(|extensions| explicit(3, extensions)));
+
         let mut message = encode(&tbs);
         if self.signs_canonical_form {
             message = TbsCertificate::from_der(&message).unwrap().to_der().unwrap();
         }
         let signature = KEYS[signer].sign(&message).unwrap();
-        encode(&Certificate {
-            tbs_certificate: tbs,
-            signature_algorithm: algorithm(signer),
-            signature: BitString::new(self.unused_signature_bits, signature).unwrap(),
-        })
-        .into()
+        let signature = BitString::new(self.unused_signature_bits, signature).unwrap();
+        encode(&vec![any(&tbs), any(&algorithm(signer)), any(&signature)]).into()
     }
+}
+
+pub(super) fn parts(name: &str) -> Vec<RelativeDistinguishedName> {
+    name.parse::<Name>().unwrap().iter_rdn().cloned().collect()
+}
+
+fn any(value: &impl Encode) -> Any {
+    Any::from_der(&value.to_der().unwrap()).unwrap()
+}
+
+fn explicit(number: u32, value: &impl Encode) -> Any {
+    let tag = Tag::ContextSpecific { constructed: true, number: TagNumber(number) };
+    Any::new(tag, value.to_der().unwrap()).unwrap()
 }
 
 /// Encodes as DER, except for [`EXPLICIT_DEFAULT`].

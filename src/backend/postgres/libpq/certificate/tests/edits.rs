@@ -20,12 +20,11 @@ use x509_cert::{
         KeyUsage, KeyUsages, NameConstraints, SubjectAltName, SubjectKeyIdentifier,
         constraints::name::GeneralSubtree, name::GeneralName,
     },
-    name::Name,
 };
 
 use super::{
     NS_CERT_TYPE,
-    draft::{Draft, ED25519_KEY, EXPLICIT_DEFAULT, NOW, OTHER_KEY, RSA_KEY, time},
+    draft::{Draft, ED25519_KEY, EXPLICIT_DEFAULT, NOW, OTHER_KEY, RSA_KEY, parts, time},
 };
 
 pub(super) type Edit = (&'static str, fn(&mut Draft));
@@ -57,7 +56,7 @@ pub(super) const HARMLESS: &[Edit] = &[
     ("explicit default", |it| it.add(EXPLICIT_DEFAULT, true, NULL)),
     ("non-ASCII DNS name", |it| it.set_der(SubjectAltName::OID, b"\x30\x04\x82\x02\xc3\xbc")),
     ("NumericString and BIT STRING", |it| {
-        it.tbs.subject.0.extend("2.5.4.5=#120131,2.5.4.45=#03020001".parse::<Name>().unwrap().0);
+        it.tbs.subject.extend(parts("2.5.4.5=#120131,2.5.4.45=#03020001"));
     }),
 ];
 
@@ -244,7 +243,7 @@ pub(super) const MERGED_AUTHORITY: [(usize, Edit); 2] = [
     (
         0,
         ("merged authority name", |it| {
-            let name = format!("{}+OU=certificate authority", it.tbs.subject.0[0]);
+            let name = format!("{}+OU=certificate authority", it.tbs.subject[0]);
             authority(it, Some(&name), 1);
         }),
     ),
@@ -294,7 +293,7 @@ fn email(name: &str) -> GeneralName {
 fn address(draft: &mut Draft, tag: Tag, text: &str) {
     let value = Any::new(tag, text.as_bytes()).unwrap();
     let part = vec![AttributeTypeAndValue { oid: EMAIL_ADDRESS, value }];
-    draft.tbs.subject.0.push(part.try_into().unwrap());
+    draft.tbs.subject.push(part.try_into().unwrap());
 }
 
 fn oid(text: &str) -> ObjectIdentifier {

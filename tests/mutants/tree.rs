@@ -149,11 +149,8 @@ fn test_executable(message: &str) -> Option<(String, PathBuf)> {
 
 /// Copies compiled dependencies with their modification times, so that Cargo considers them fresh.
 pub(crate) fn copy_dependencies(from: &Path, to: &Path) {
-    for file in relative_files(from, &[".fingerprint", "build", "deps"]) {
-        let is_test = file.starts_with("deps") && file.extension().is_none_or(|kind| kind == "o");
-        // Templates of data directories need their permissions and their empty directories.
-        let is_template = file.starts_with("deps") && file.components().count() > 2;
-        if is_test || is_template || file.to_string_lossy().contains(env!("CARGO_PKG_NAME")) {
+    for file in relative_files(from, &["build"]) {
+        if file.to_string_lossy().contains(env!("CARGO_PKG_NAME")) {
             continue;
         }
         let (from, to) = (from.join(&file), to.join(&file));

@@ -47,7 +47,7 @@ static KEYS: LazyLock<[KeyPair; 7]> = LazyLock::new(|| {
             let pem = openssl(|command| command.args(["genpkey", "-algorithm", "RSA"])).stdout;
             KeyPair::try_from(&PrivatePkcs8KeyDer::from_pem_slice(&pem).unwrap()).unwrap()
         }
-        _ => KeyPair::generate().unwrap(),
+        _ => KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
     })
 });
 

@@ -43,7 +43,7 @@ impl Names {
 }
 
 pub(crate) fn digest(text: &str) -> String {
-    format!("{:x}", Sha256::digest(text))
+    hex::encode(Sha256::digest(text))
 }
 
 pub(crate) fn hashed(key: &str) -> String {
@@ -67,4 +67,17 @@ pub(crate) fn check_name(kind: &str, name: &str) -> Result<()> {
     Err(StoreError::rejected(format!(
         "{name:?} is not a valid {kind} name: use lowercase letters, digits and inner hyphens"
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Clients that disagree on a name do not exclude each other.
+    #[test]
+    fn names_are_stable() {
+        let digest = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+        assert_eq!(hashed("abc"), format!("quorumlock-{digest}"));
+        assert_eq!(prefix_label("abc/lock/a").as_deref(), Some("ba7816bf8f01cfea"));
+    }
 }

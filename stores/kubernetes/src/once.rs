@@ -4,7 +4,7 @@
 //! on a struggling server, and hides the response until the call times out. If the first write had
 //! applied, the second would also report a conflict.
 
-use std::{future::ready};
+use std::future::ready;
 
 use http::{Request, Response};
 use kube::{Client, client::Body};
@@ -25,7 +25,6 @@ pub(crate) fn without_retries(client: &Client) -> Client {
 
 /// Returns a streaming body. kube only creates those for responses, hence the echo service.
 async fn single_use(body: Body) -> kube::Result<Body> {
-    let echo =
-        |request: Request<Body>| ready(Ok::<_, !>(Response::new(request.into_body())));
+    let echo = |request: Request<Body>| ready(Ok::<_, !>(Response::new(request.into_body())));
     Client::new(service_fn(echo), "").send(Request::new(body)).await.map(Response::into_body)
 }

@@ -7,9 +7,11 @@ use sha2::{Digest, Sha256};
 
 pub(crate) const ROOT: &str = "/quorumlock";
 const LABEL_LEN: usize = 96;
+const HASH_LEN: usize = 40;
 
 pub(crate) fn path(key: &str) -> String {
-    let hash = format!("{:.40x}", Sha256::digest(key));
+    let mut hash = hex::encode(Sha256::digest(key));
+    hash.truncate(HASH_LEN);
     let (bucket, rest) = hash.split_at(2);
     format!("{ROOT}/{bucket}/{}-{rest}", label(key))
 }

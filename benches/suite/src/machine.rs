@@ -59,9 +59,7 @@ fn commit() -> String {
         let mut git = Command::new("git");
         git.current_dir(env!("CARGO_MANIFEST_DIR")).args(arguments);
         let output = git.args(["--", ".", "../../src", "../../Cargo.toml"]).output();
-        output
-            .map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
-            .unwrap_or_default()
+        output.map_or_default(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
     let changes =
         if git(&["status", "--short"]).is_empty() { "" } else { " with uncommitted changes" };
@@ -87,5 +85,5 @@ fn field(file: &str, name: &str) -> Option<String> {
 
 fn output(program: &str, argument: &str) -> String {
     let output = Command::new(program).arg(argument).output();
-    output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
+    output.map_or_default(|output| String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -133,7 +133,7 @@ impl Clients {
         for (index, client) in self.all.into_iter().enumerate() {
             let served = Arc::clone(&self.served);
             tasks.spawn(async move {
-                for round in 0_u64.. {
+                for round in 0..u64::MAX {
                     let is_served = client.pair(&format!("order:{index}:{round}")).await.is_ok();
                     served.fetch_add(is_served.into(), Ordering::Relaxed);
                 }
@@ -145,7 +145,7 @@ impl Clients {
     /// Starts each call on a random client, whether or not the earlier ones have ended.
     async fn offer(self, per_second: u32, give_up_after: Duration, hot: Option<Hot>) {
         let started = Instant::now();
-        for call in 0_u64.. {
+        for call in 0..u64::MAX {
             sleep_until(started + Duration::from_secs(call) / per_second).await;
             let client = self.all[rand::rng().random_range(0..CLIENTS)].clone();
             let served = Arc::clone(&self.served);

@@ -139,8 +139,6 @@ impl Settings {
     fn apply(&mut self, parameter: &Parameter) -> Result<(), String> {
         let lowercase_key = parameter.key.to_ascii_lowercase();
         let key = libpq_name(&lowercase_key);
-        // The value to store. Only the rule for `tcp_user_timeout` changes it.
-        let mut value = parameter.value.clone();
         let text = String::from_utf8_lossy(&parameter.value);
         let path = || Some(text.to_string()).filter(|path| !path.is_empty());
         let ssl = &mut self.ssl;
@@ -192,20 +190,15 @@ impl Settings {
                 return Err(format!("the parameter {key:?} is not supported with this value"));
             }
 
-            // libpq counts milliseconds, and tokio-postgres seconds.
-            ("tcp_user_timeout", ms) => {
-                let ms: u64 = ms.parse().map_err(|_| invalid(parameter))?;
-                value = ms.div_ceil(1_000).to_string().into();
-            }
             // Let tokio-postgres validate this parameter alone, so that the error can name it.
             _ if is_forwarded(key) => {
-                let url = format!("postgres://?{}", query_pair(key, &value));
+                let url = format!("postgres://?{}", query_pair(key, &parameter.value));
                 url.parse::<Config>().map_err(|_| invalid(parameter))?;
             }
             _ => return Err(invalid(parameter)),
         }
 
-        self.values.insert(key.to_owned(), value);
+        self.values.insert(key.to_owned(), parameter.value.clone());
         Ok(())
     }
 

@@ -223,7 +223,7 @@ fn record(name: &str, killer: Killer) {
         "# The test that detects each mutant. `SEARCH=1` updates this file; see main.rs.\n"
             .to_owned();
     for (name, Killer { target, test, seed }) in killers {
-        let seed = seed.map(|seed| format!(", seed = {seed}")).unwrap_or_default();
+        let seed = seed.map_or_default(|seed| format!(", seed = {seed}"));
         writeln!(text, "{name} = {{ target = {target:?}, test = {test:?}{seed} }}").unwrap();
     }
     fs::write(root().join(catalog::KILLERS), text).unwrap();

@@ -1,10 +1,8 @@
 //! Follows the login of the application's pool, but not a move to another server.
 
-use std::sync::Arc;
-
 use sqlx::{ConnectOptions, Error, MySqlPool, mysql::MySqlConnectOptions};
 
-use super::route::with_name_check;
+use super::route::for_connection;
 use crate::types::credentials::POOL_HAS_MOVED;
 
 /// The settings that must not change.
@@ -40,6 +38,6 @@ pub(super) fn follow(pool: MySqlPool) -> impl Fn() -> Result<MySqlConnectOptions
         if Destination::of(&options) != first {
             return Err(Error::Configuration(POOL_HAS_MOVED.into()));
         }
-        Ok(with_name_check(Arc::unwrap_or_clone(options)))
+        Ok(for_connection(&options))
     }
 }

@@ -35,7 +35,9 @@ impl<'a> Decode<'a> for AlternativeNames<'a> {
     fn decode<R: Reader<'a>>(reader: &mut R) -> der::Result<Self> {
         let names = Vec::<AnyRef<'a>>::decode(reader)?;
         for name in names.iter().filter(|it| ![EMAIL, DNS, URI].contains(&it.tag())) {
-            GeneralName::from_der(&name.to_der()?)?;
+            if let GeneralName::DirectoryName(name) = GeneralName::from_der(&name.to_der()?)? {
+                canonical(&name).ok_or(der::ErrorKind::Failed)?;
+            }
         }
         Ok(Self(names))
     }

@@ -129,6 +129,10 @@ pub(super) const SUSPECT: &[Edit] = &[
     ("malformed extended key usage", |it| it.set_der(ExtendedKeyUsage::OID, NULL)),
     ("malformed alternative name", |it| it.set_der(SubjectAltName::OID, NULL)),
     ("unknown type of alternative name", |it| it.set_der(SubjectAltName::OID, &[0x30, 2, 0x89, 0])),
+    ("directory name with a GeneralString", |it| {
+        let name = b"\x30\x11\xa4\x0f\x30\x0d\x31\x0b\x30\x09\x06\x03\x55\x04\x03\x1b\x02ab";
+        it.set_der(SubjectAltName::OID, name);
+    }),
     ("malformed key identifier", |it| it.set_der(SubjectKeyIdentifier::OID, NULL)),
     ("malformed authority", |it| it.set_der(AuthorityKeyIdentifier::OID, NULL)),
     ("malformed name constraints", |it| it.set_der(NameConstraints::OID, NULL)),

@@ -45,7 +45,7 @@ async fn shared_lease_follows_the_rules_of_client_go() {
 /// The checksum as the adapter of quorumlock 0.1.3 computes it.
 fn old_checksum(spec: &Value) -> String {
     let fields = json!([spec["holderIdentity"], spec["leaseDurationSeconds"], spec["renewTime"]]);
-    format!("{:x}", Sha256::digest(fields.to_string()))
+    hex::encode(Sha256::digest(fields.to_string()))
 }
 
 /// Returns the holder that the adapter of quorumlock 0.1.3 reads, and whether it uses the annotations.

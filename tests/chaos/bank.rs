@@ -87,7 +87,7 @@ impl RedisBank {
             trap = self.command("GET", vec![TRAP.to_owned()]).await?;
         }
 
-        let accounts = values.iter().map(|value| value.as_deref().map(decode).unwrap_or_default());
+        let accounts = values.iter().map(|value| value.as_deref().map_or_default(decode));
         accounts.collect::<Vec<_>>().try_into().ok()
     }
 

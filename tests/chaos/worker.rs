@@ -70,7 +70,7 @@ pub(crate) fn main(beside: impl AsyncFnOnce(Start)) -> ExitCode {
         Host { now: Box::new(now), append: Box::new(|entry| append(&entry)), bank: Some(bank) };
     let monitor = async {
         let (mut since, mut waited) = (now(), time_without_a_core());
-        for second in 1.. {
+        for second in 1..u32::MAX {
             sleep(Duration::from_secs(1)).await;
             let (at, total) = (now(), time_without_a_core());
             // On an overloaded machine, calls time out although no single delay is long.

@@ -7,7 +7,7 @@ use quorumlock::conformance::chaos::{
     Deployment, Effect, Layer, Plan, Profile, Setting, Stage,
     workload::{Dice, Role},
 };
-use sqlx::{Connection, Executor, MySqlConnection};
+use sqlx::{AssertSqlSafe, Connection, Executor, MySqlConnection};
 use tokio::time::{Instant, sleep};
 
 use super::{Kind, Servers};
@@ -176,9 +176,9 @@ impl Replicated {
     async fn stall(&self, stage: &Stage<'_>, begin: &str, end: &str) {
         let _fault = stage.begin(&[0], &[Effect::Stall]);
         let mut session = MySqlConnection::connect(&self.primary().url()).await.unwrap();
-        session.execute(format!("SET sql_log_bin = 0; {begin}").as_str()).await.unwrap();
+        session.execute(AssertSqlSafe(format!("SET sql_log_bin = 0; {begin}"))).await.unwrap();
         stage.wait().await;
-        session.execute(end).await.unwrap();
+        session.execute(AssertSqlSafe(end)).await.unwrap();
         session.close().await.unwrap();
     }
 

@@ -30,7 +30,7 @@ pub(crate) async fn run(Start { role, nodes, bank, .. }: Start) {
     let dice = Dice::new(role.plan.seed ^ u64::from(role.id));
     let pause = role.plan.transfer_pause;
 
-    for number in 0.. {
+    for number in 0..u32::MAX {
         sleep(dice.up_to(pause * 2)).await;
         let Ok(guard) = manager.acquire(LEDGER, role.plan.ttl).await else { continue };
 

@@ -81,7 +81,7 @@ impl KubernetesStore {
 
     /// Lists the Leases with hashed names whose keys start with `prefix`.
     async fn scan(&self, prefix: &str) -> Result<Vec<(String, Stored, Lease)>> {
-        let value = prefix_label(prefix).map(|value| format!("%3D{value}")).unwrap_or_default();
+        let value = prefix_label(prefix).map_or_default(|value| format!("%3D{value}"));
         let (mut found, mut token) = (Vec::new(), String::new());
         loop {
             let query =

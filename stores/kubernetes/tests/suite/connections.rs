@@ -23,7 +23,7 @@ use crate::{SECOND, responses::read_request};
 
 /// The client drops a call after this long.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-const BODY: &str = r#"{"metadata": {"resourceVersion": "1"}}"#;
+const BODY: &str = r#"{"gitVersion": "v1.34.3", "metadata": {"resourceVersion": "1"}}"#;
 
 /// Replies after `delay`, unless `responds(connection, request)` is false for these two indexes.
 /// Returns a store, and the number of open connections.

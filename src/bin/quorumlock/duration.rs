@@ -1,20 +1,39 @@
-//! Parses and divides durations.
+//! Parses, formats and divides durations.
 
 use std::time::Duration;
 
+use jiff::{
+    SpanRelativeTo,
+    fmt::friendly::{SpanParser, SpanPrinter},
+};
 use quorumlock::internal::may_mean_months;
 
 /// Parses a duration such as `30s`, `1.5h` or `1h30m`. Case is ignored, and the default unit is seconds.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
-    let text = text.trim().to_ascii_lowercase();
-    let leading_zero = if text.starts_with('.') { "0" } else { "" };
-    let is_bare_number = text.chars().all(|c| c.is_ascii_digit() || c == '.');
-    let default_unit = if is_bare_number { "s" } else { "" };
-
-    humantime::parse_duration(&format!("{leading_zero}{text}{default_unit}"))
-        .ok()
-        .filter(|duration| *duration <= Duration::from_millis(u64::MAX))
+    parse_lowercase(&text.trim().to_ascii_lowercase())
         .ok_or_else(|| "expected a duration such as 500ms, 1.5s, 5m, 1h30m or 1d".into())
+}
+
+fn parse_lowercase(text: &str) -> Option<Duration> {
+    let rest = text.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');
+    let number = text.strip_suffix(rest)?;
+    // jiff would read `1,440m` as 1.44 minutes, and the time of day `02:30:00` as 2.5 hours.
+    if number.is_empty() || rest.contains([',', ':']) {
+        return None;
+    }
+
+    // jiff allows a fraction of an hour, but not of a longer unit.
+    let (rest, factor) = match rest.trim_start() {
+        "" => ("s", 1),
+        "d" | "day" | "days" => ("h", 24),
+        "w" | "week" | "weeks" => ("h", 7 * 24),
+        _ => (rest, 1),
+    };
+
+    // The zero completes `.5`.
+    let span = SpanParser::new().parse_span(format!("0{number}{rest}")).ok()?;
+    let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
+    Duration::try_from(duration).ok()?.checked_mul(factor)
 }
 
 /// Like [`parse`], but rejects zero.
@@ -29,6 +48,11 @@ pub(crate) fn parse_period(text: &str) -> Result<Duration, String> {
         return Err("M is ambiguous; write m for minutes, or 720h for 30 days".into());
     }
     parse(text)
+}
+
+/// Formats a duration as `1h 30m`.
+pub(crate) fn format(duration: Duration) -> String {
+    SpanPrinter::new().unsigned_duration_to_string(&duration)
 }
 
 /// Divides a duration, returning zero if `parts` is zero.
@@ -48,6 +72,9 @@ mod tests {
             ("30", 30_000),
             ("5m", 300_000),
             ("1d", 86_400_000),
+            ("1.5d", 129_600_000),
+            ("1d12h", 129_600_000),
+            ("0.5 weeks", 302_400_000),
             ("0", 0),
             ("007", 7_000),
             ("1h30m", 5_400_000),
@@ -59,7 +86,9 @@ mod tests {
             ("5M", 300_000),
         ];
         for (text, ms) in spans {
-            assert_eq!(parse(text), Ok(Duration::from_millis(ms)), "{text}");
+            let duration = Duration::from_millis(ms);
+            assert_eq!(parse(text), Ok(duration), "{text}");
+            assert_eq!(parse(&format(duration)), Ok(duration), "{text}");
         }
         for text in [
             "",
@@ -68,6 +97,10 @@ mod tests {
             "1x",
             "-1s",
             "1h30",
+            "1,440m",
+            "02:30:00",
+            "1month",
+            "d",
             "nan",
             "99999999999999999999s",
             "999999999999999999d",

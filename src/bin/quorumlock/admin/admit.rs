@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use humantime::format_duration;
 use quorumlock::internal::AdmitError;
 
 use super::reset::confirm;
 use crate::{
     args::Admit,
+    duration,
     exit::End,
     output::{
         failure::{Failure, note},
@@ -30,7 +30,7 @@ pub(crate) async fn admit(fleet: &Fleet, admit: Admit) -> Result<End, Failure> {
         ));
     }
 
-    let shown = format_duration(ttl);
+    let shown = duration::format(ttl);
     if !admit.yes && !confirm(&format!("no client holds a lock with a TTL above {shown}"))? {
         return Ok(End::Exited(1));
     }

@@ -14,7 +14,13 @@ use super::{
     trouble::Trouble,
     watcher_handle::Watched,
 };
-use crate::{args::Task, clock, duration::part, exit::End, output::failure::note};
+use crate::{
+    args::Task,
+    clock,
+    duration::{self, part},
+    exit::End,
+    output::failure::note,
+};
 
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
@@ -207,7 +213,7 @@ impl Job {
 
             if let Some(drain) = &mut self.drain {
                 if let Drain::Armed { limit } = *drain {
-                    let limit = humantime::format_duration(limit);
+                    let limit = duration::format(limit);
                     note(&format!(
                         "draining: waiting up to {limit} for the command; a second signal terminates it"
                     ));

@@ -58,9 +58,9 @@ pub async fn begin(
 
 /// Checks a fencing token and raises the resource's fence to it.
 ///
-/// Prefer [`begin`], and use this for a further resource or another isolation level. **If sqlx's own
-/// `Pool::begin` is cancelled, as by a lost lock, later writes on its connection can be lost**, so call
-/// that in a spawned task.
+/// Prefer [`begin`], and use this for a further resource or another isolation level. **Before sqlx 0.9.1,
+/// if its own `Pool::begin` is cancelled, as by a lost lock, later writes on its connection can be
+/// lost**, so call that in a spawned task.
 ///
 /// On success, smaller tokens are blocked until the transaction ends, and permanently rejected if
 /// it commits. Call this first in the transaction, before you read, and write in the same

@@ -248,7 +248,9 @@ async fn restore_is_left_alone_and_starts_a_quarantine() {
     server.sql("INSERT INTO quorumlock_entries SELECT * FROM e; INSERT INTO quorumlock_state SELECT * FROM s");
     let new = connect_despite_quarantine(Locker::builder().urls(&server.url())).await;
     assert!(new.try_acquire("y").await.unwrap_err().to_string().contains("quarantined"));
+    assert!(new.holder("x").await.unwrap().unwrap().is_detached());
     assert_eq!(new.resume(&ticket).await.unwrap_err(), ResumeError::Gone);
+    assert!(new.holder("x").await.unwrap().is_none());
     let mut longer = Probe::default();
     longer.longest_ttl = SECS(60);
     let refusal = store(&server).probe(&longer).await;

@@ -338,6 +338,17 @@ impl LossSignal {
         wake_listeners(state);
     }
 
+    /// Cancels the cancellation tokens that the guard has given out so far. Later ones work as usual.
+    pub(crate) fn cancel_tokens(&self) {
+        let mut state = self.state();
+        let is_signalled = state.is_signalled();
+        let Some(earlier) = state.listeners.take_if(|_| !is_signalled) else { return };
+        let lost = earlier.lost.clone();
+        state.listeners = Some(Arc::new(Listeners { lost, ..Listeners::default() }));
+        drop(state);
+        earlier.end();
+    }
+
     pub(crate) fn set_lent(&self, is_lent: bool) {
         let mut state = self.state();
         state.guard = if is_lent { GuardState::Lent } else { GuardState::Owned };

@@ -19,7 +19,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::StaleToken;
-use crate::{runtime::Mutex, types::FencingToken};
+use crate::{client::guard::shared_guard::SharedGuard, runtime::Mutex, types::FencingToken};
 
 /// A map of named values, each protected by its own fence.
 ///
@@ -72,6 +72,12 @@ impl<T: Default> Resources<T> {
         // Raise the fence first, because `write` may panic after changing the value.
         fenced.newest = Some(token);
         Ok(write(&mut fenced.value))
+    }
+
+    /// Raises the resource's fence to a reader's token, unless it is already higher, so that earlier
+    /// writers are rejected from now on. Call this first in [`run_shared`](crate::Locker::run_shared).
+    pub fn exclude_writers(&self, resource: &str, reader: &SharedGuard) {
+        self.write(resource, reader.token(), |_| ()).ok();
     }
 
     fn resource(&self, name: &str) -> Arc<Mutex<Fenced<T>>> {

@@ -7,6 +7,8 @@
 //! holder's write until the next holder presents its token. If that happens only with its write, it
 //! can overwrite an update that it has not read. In an SQL transaction, `begin`, or one `check` at its start, does both.
 //!
+//! A [reader](crate::Locker::run_shared) calls `exclude_writers` instead, before it reads.
+//!
 //! Each resource stores the greatest token it has seen, called its *fence*, and rejects smaller
 //! tokens. It accepts an equal token, so that a holder can write more than once. These helpers work
 //! with tokens from any lock backend:

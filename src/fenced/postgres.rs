@@ -12,7 +12,7 @@
 pub use tokio_postgres;
 
 use futures::FutureExt;
-use tokio_postgres::{Client, Transaction, types::Type};
+use tokio_postgres::{Client, GenericClient, Transaction, types::Type};
 
 pub use super::sql::{CHECK, MIGRATION};
 use super::{
@@ -21,7 +21,7 @@ use super::{
     sql::{IDLE_REMEDY, LIMIT_IDLE_TIME},
     sql_rules,
 };
-use crate::types::FencingToken;
+use crate::{client::guard::shared_guard::SharedGuard, types::FencingToken};
 
 #[doc = include_str!("begin.md")]
 ///
@@ -81,11 +81,36 @@ pub async fn check(
     resource: &str,
     token: FencingToken,
 ) -> Result<(), CheckError> {
+    raise_fence(transaction, resource, token).boxed().await
+}
+
+#[doc = include_str!("exclude_writers.md")]
+pub async fn exclude_writers(
+    client: &mut Client,
+    resource: &str,
+    reader: &SharedGuard,
+) -> Result<(), CheckError> {
+    let mut tries = 1_usize;
+    loop {
+        match raise_fence(client, resource, reader.token()).boxed().await {
+            Err(error) if error.is_stale() => return Ok(()),
+            Err(error) if error.is_retryable() && tries < sql_rules::READER_TRIES => {}
+            result => return result,
+        }
+        tries = tries.saturating_add(1);
+    }
+}
+
+async fn raise_fence(
+    client: &(impl GenericClient + Sync),
+    resource: &str,
+    token: FencingToken,
+) -> Result<(), CheckError> {
     let presented = sql_rules::parameter(token).ok_or(CheckError::TooLarge { presented: token })?;
     let query = async {
-        transaction.query_typed(CHECK, &[(&resource, Type::TEXT), (&presented, Type::INT8)]).await
+        client.query_typed(CHECK, &[(&resource, Type::TEXT), (&presented, Type::INT8)]).await
     };
-    let rows = warn_if_slow(resource, IDLE_REMEDY, query).boxed().await?;
+    let rows = warn_if_slow(resource, IDLE_REMEDY, query).await?;
     let row = rows.first().ok_or(CheckError::NotRecorded)?;
     Ok(sql_rules::compare(token, row.try_get(0)?)?)
 }

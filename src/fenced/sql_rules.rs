@@ -19,6 +19,10 @@ pub(super) fn compare(presented: FencingToken, fence: i64) -> Result<(), StaleTo
     Err(StaleToken { presented, newest: FencingToken::new(fence.unsigned_abs()) })
 }
 
+/// How often a reader's statement is sent. Above `READ COMMITTED`, it fails whenever another reader's commits first.
+#[cfg(any(feature = "postgres", feature = "sqlx"))]
+pub(super) const READER_TRIES: usize = 100;
+
 /// Returns `true` if the SQLSTATE is `serialization_failure` or `deadlock_detected`.
 pub(super) fn is_retryable(state: &str) -> bool {
     matches!(state, "40001" | "40P01")

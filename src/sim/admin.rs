@@ -131,23 +131,22 @@ impl Admin for SimNode {
         &'a self,
         key: &'a Key,
         expected: Option<&'a str>,
-        queue: Option<&'a Key>,
     ) -> Pending<'a, bool, NodeFailure> {
         Box::pin(ready(self.on_server(|server| {
-            let is_deleted = if let Some(mirror) = self.mirroring.key() {
+            if let Some(mirror) = self.mirroring.key() {
                 let arguments: Vec<_> = ["delete"].into_iter().chain(expected).collect();
                 server.on_mirror(&[mirror, key], &arguments).is_ok_and(|reply| reply == ["1"])
             } else {
                 let is_expected = expected.is_none()
                     || server.master.text(key, server.now).as_deref() == expected;
                 is_expected && server.master.delete(key.as_str(), server.now)
-            };
-
-            if is_deleted && let Some(queue) = queue {
-                eval(server, WAKE, &[queue.as_str()], &[]).ok();
             }
-            is_deleted
         })))
+    }
+
+    fn wake<'a>(&'a self, queue: &'a Key) -> BoxFuture<'a, ()> {
+        self.on_server(|server| eval(server, WAKE, &[queue.as_str()], &[])).ok();
+        Box::pin(ready(()))
     }
 
     fn revoke<'a>(

@@ -19,9 +19,16 @@ pub struct Holder {
     pub(crate) remaining: Duration,
     pub(crate) waiters: Option<usize>,
     pub(crate) requested_ago: Option<Duration>,
+    pub(crate) is_reader: bool,
 }
 
 impl Holder {
+    /// Returns whether this is a [reader](crate::Locker::run_shared), which may share the lock with other readers.
+    #[must_use]
+    pub fn is_reader(&self) -> bool {
+        self.is_reader
+    }
+
     /// Returns whether the lock is [detached](crate::LockGuard::detach). Its identity is then `detached lock`.
     #[must_use]
     pub fn is_detached(&self) -> bool {
@@ -35,7 +42,7 @@ impl Holder {
         self.identity == REVOKED
     }
 
-    /// Returns whether both values describe the same acquisition, which a renewal does not change.
+    /// Returns whether both values describe the same acquisition, which neither a renewal nor a downgrade changes.
     #[must_use]
     pub fn is_same_acquisition(&self, other: &Self) -> bool {
         self.owner == other.owner
@@ -94,6 +101,7 @@ impl fmt::Debug for Holder {
         f.debug_struct("Holder")
             .field("identity", &self.identity)
             .field("remaining", &self.remaining)
+            .field("is_reader", &self.is_reader)
             .finish_non_exhaustive()
     }
 }

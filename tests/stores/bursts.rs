@@ -74,7 +74,7 @@ async fn free_permits_are_found_beside_busy_workers() {
     let calls = async {
         sleep(SECS(2)).await;
         drop(locker.permit("semaphore", 8).await.unwrap());
-        drop(locker.read("catalog").await.unwrap());
+        drop(locker.acquire_shared("catalog").await.unwrap());
     };
     tokio::select! {
         _ = workers => unreachable!(),

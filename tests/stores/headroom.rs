@@ -260,8 +260,8 @@ async fn every_recipe_names_the_load() {
     let (_store, locker, _guards) = full_client().await;
     let locker = locker.with_options(LockOptions::new().wait_timeout(SECOND));
     assert_names_the_load(&locker.acquire_all(["x", "y"]).await.unwrap_err());
-    assert_names_the_load(&locker.read("x").await.unwrap_err());
-    assert_names_the_load(&locker.write("x").await.unwrap_err());
+    assert_names_the_load(&locker.acquire_shared("x").await.unwrap_err());
+    assert_names_the_load(&locker.acquire_fenced("x").await.unwrap_err());
     assert_names_the_load(&locker.try_permit("x", 2).await.unwrap_err());
     assert_names_the_load(&locker.permit("x", 2).await.unwrap_err());
 }

@@ -108,7 +108,7 @@ async fn set_that_is_not_polled_does_not_delay_a_writer() {
 
     // As in a buffered stream, the call is in the midst of its tries while the loop's body runs.
     assert!(timeout(MS(20), &mut set).await.is_err());
-    drop(timeout(SECS(10), locker.write("free")).await.unwrap().unwrap());
+    drop(timeout(SECS(10), locker.acquire_fenced("free")).await.unwrap().unwrap());
 }
 
 #[tokio::test(start_paused = true)]

@@ -185,8 +185,8 @@ impl Burst {
             Call::Permit => granted(waiter.permit(name, PERMITS).await)?.is_none(),
             Call::TryPermit => granted(locker.try_permit(name, PERMITS).await)?.is_none(),
             Call::Permits => granted(waiter.permits(name, PERMITS, 2).await)?.is_none(),
-            Call::Read => granted(waiter.read(name).await)?.is_none(),
-            Call::Write => granted(waiter.write(name).await)?.is_none(),
+            Call::Read => granted(waiter.acquire_shared(name).await)?.is_none(),
+            Call::Write => granted(waiter.acquire_fenced(name).await)?.is_none(),
             Call::Once => locker.once(name, HOUR, async |_| DONE).await? == Once::Running,
             Call::OncePer => locker.once_per(name, HOUR, async |_| DONE).await? == Once::Running,
             Call::Holder => locker.holder(name).await?.is_some(),
@@ -209,7 +209,7 @@ impl Burst {
                 Ok(token) => token?.is_none(),
                 Err(_) => true,
             },
-            Call::Downgrade => match granted(waiter.write(name).await)? {
+            Call::Downgrade => match granted(waiter.acquire_fenced(name).await)? {
                 Some(guard) => locker.downgrade(guard).await.map(|_| false)?,
                 None => true,
             },
@@ -235,7 +235,7 @@ fn granted<G>(result: Result<G, AcquireError>) -> Result<Option<G>, AcquireError
 async fn hold(locker: &Locker, name: &str) -> (LockGuard, AllGuard, FencedGuard) {
     let lock = locker.acquire(name).await.unwrap();
     let permits = locker.permits(name, PERMITS, PERMITS).await.unwrap();
-    (lock, permits, locker.write(name).await.unwrap())
+    (lock, permits, locker.acquire_fenced(name).await.unwrap())
 }
 
 async fn sample_validity(guard: &LockGuard, least: &mut Duration) -> Infallible {

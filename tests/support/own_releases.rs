@@ -24,8 +24,8 @@ pub async fn assert_backlog_refuses_no_call(locker: &Locker, other: &Locker) {
     let _other_permits =
         try_join_all((1..PERMITS).map(|_| other.permit("pool", PERMITS))).await.unwrap();
     guards.push(locker.permit("pool", PERMITS).await.unwrap());
-    guards.push(locker.read("was-read").await.unwrap());
-    guards.push(locker.write("was-written").await.unwrap().into());
+    guards.push(locker.acquire_shared("was-read").await.unwrap());
+    guards.push(locker.acquire_fenced("was-written").await.unwrap().into());
 
     let (started, has_started) = oneshot::channel();
     let mut job = Box::pin(locker.once("job", HOUR, async |_| {
@@ -46,8 +46,8 @@ pub async fn assert_backlog_refuses_no_call(locker: &Locker, other: &Locker) {
         locker.try_acquire_fenced("fenced"),
         locker.try_acquire_all(["set"]),
         locker.try_permit("pool", PERMITS),
-        impatient.write("was-read"),
-        impatient.read("was-written"),
+        impatient.acquire_fenced("was-read"),
+        impatient.acquire_shared("was-written"),
     );
     let errors = [plain.err(), fenced.err(), set.err(), permit.err(), write.err(), read.err()];
     let errors: Vec<_> = errors.iter().flatten().map(ToString::to_string).collect();

@@ -22,7 +22,7 @@ use std::{
     time::Duration,
 };
 
-use etcd_client::{GetOptions, KeyValue, ResponseHeader, Txn, TxnOp, TxnResponse};
+use etcd_client::{KeyValue, ResponseHeader, Txn, TxnOp, TxnResponse};
 use futures::{
     StreamExt,
     future::{BoxFuture, join, join_all},
@@ -33,7 +33,10 @@ use tokio::{
     time::timeout,
 };
 
-use super::members::{Class, Members, Outcome, found};
+use super::{
+    members::{Class, Members, Outcome, found},
+    readers::is_revoked_reader,
+};
 use crate::types::{NodeFailure, NodeOutcome, NodeReports};
 
 /// Half of etcd's default `--max-txn-ops`.
@@ -50,7 +53,7 @@ const NO_TERM: u64 = 0;
 #[derive(Clone, Copy)]
 pub(super) struct Observation {
     raft_term: u64,
-    /// `None` if the key does not exist.
+    /// `None` if the key does not exist, or is a revoked reader's.
     create_revision: Option<i64>,
 }
 
@@ -134,7 +137,7 @@ fn read_split<'a>(
 /// If the server refuses the transaction as too large, lowers `max_batch_size` and retries in halves.
 async fn read_batch(members: &Arc<Members>, max_batch_size: &AtomicUsize, mut batch: Vec<Read>) {
     let retry_for = batch.iter().map(|read| read.retry_for).max().unwrap_or_default();
-    let get = |read: &Read| TxnOp::get(&*read.key, Some(GetOptions::new().with_keys_only()));
+    let get = |read: &Read| TxnOp::get(&*read.key, None);
     let txn = Txn::new().and_then(batch.iter().map(get).collect::<Vec<_>>());
 
     // The request is cancelled once all its callers are gone.
@@ -159,7 +162,9 @@ fn reply_to_callers(batch: Vec<Read>, outcome: &Outcome<TxnResponse>) {
         let observed = match outcome {
             Ok(response) => Ok(response.with(Observation {
                 raft_term: raft_term(response.value.header()),
-                create_revision: stored.map(KeyValue::create_revision),
+                create_revision: stored
+                    .filter(|key| !is_revoked_reader(key))
+                    .map(KeyValue::create_revision),
             })),
             Err(failures) => Err(failures.clone()),
         };

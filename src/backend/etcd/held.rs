@@ -84,6 +84,19 @@ impl interface::Lease for HeldLock {
         })
     }
 
+    fn is_reader(&self) -> bool {
+        self.claim.is_reader()
+    }
+
+    fn downgrade(&self) -> Pending<'_, ()> {
+        Box::pin(async move {
+            self.claim.downgrade().await;
+            // This signals the loss if the key was gone.
+            self.extend(self.claim.lease.params).await.ok();
+            Ok(())
+        })
+    }
+
     fn release(&self) -> Pending<'_, (), ReleaseError> {
         Box::pin(self.claim.release())
     }

@@ -11,6 +11,7 @@
 //! leader, the keep-alive and the read must report the same Raft term.
 
 mod keys;
+mod readers;
 mod dispatcher;
 mod anonymous;
 #[cfg(feature = "rustls")]

@@ -6,7 +6,9 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use etcd_client::{GetOptions, KeyValue, SortOrder, Txn, TxnOp, TxnOpResponse};
 
-use super::{confirmation::is_too_large, queue::sorted_range, session::Session};
+use super::{
+    confirmation::is_too_large, queue::sorted_range, readers::is_reader, session::Session,
+};
 use crate::{
     backend::{
         batches::{Read, ReadFailed, by_job, read_in_batches, state_keys},
@@ -29,12 +31,12 @@ impl Session {
     /// Omits the remaining times, because etcd needs a request for each lease.
     pub(super) async fn poll_locks(&self, names: &[String]) -> Vec<Option<PolledLock>> {
         let first = |name: &String| {
-            let options = GetOptions::new().with_limit(1).with_keys_only();
+            let options = GetOptions::new().with_limit(1);
             sorted_range(&self.keys.queue(name), options, SortOrder::Ascend)
         };
         let reads: Vec<_> = names.iter().map(first).collect();
 
-        let describe = |key: Option<KeyValue>| match key {
+        let describe = |key: Option<KeyValue>| match key.filter(|key| !is_reader(key)) {
             Some(key) => PolledLock {
                 owner: Some(String::from_utf8_lossy(key.key()).into_owned()),
                 remaining: None,

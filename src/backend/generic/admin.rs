@@ -11,9 +11,10 @@ use futures::{StreamExt, TryStreamExt, future::join_all, stream};
 use super::{
     calls::{Class, SCAN_TIMEOUT, TRIES, too_many_conflicts},
     claim::vacate,
-    holder::{self, describe, owner_of},
+    holder,
     monitor::{unix_ms, write_scratch},
     queue::Queue,
+    readers::{Reader, Readers, holders_of},
     session::Session,
 };
 use crate::{
@@ -35,35 +36,41 @@ pub(super) enum Waiters {
 }
 
 impl Session {
-    pub(super) async fn holder(
+    /// Returns the lock's writer or readers.
+    pub(super) async fn holders_of(
         &self,
         name: &str,
         waiters: Waiters,
-    ) -> Result<Option<Holder>, NodeFailure> {
+    ) -> Result<Vec<Holder>, NodeFailure> {
         let key = self.keys.of(RecordKind::Lock, name);
         let queue_key = self.keys.queue(name);
         self.claims.after_releases(&key).await;
         let read = self.run(Class::Acquire, |store| async move {
-            let Some(lock) = store.get(&key).await? else { return Ok(None) };
-            let Some(mut holder) = describe(&lock) else { return Ok(None) };
-            if waiters == Waiters::Count {
-                holder.waiters = Some(Queue::read(&store, &queue_key).await?.ids().count());
+            let holders = store.get(&key).await?.as_ref().map_or_default(holders_of);
+            if waiters == Waiters::Skip || holders.is_empty() {
+                return Ok((holders, None));
             }
-            Ok(Some((holder, owner_of(&lock))))
+            Ok((holders, Some(Queue::read(&store, &queue_key).await?.ids().count())))
         });
 
-        let Some((holder, owner)) = read.await? else { return Ok(None) };
-        let requested_ago = owner.and_then(|owner| age_of(owner, self.now_ms()));
-        Ok(Some(Holder { requested_ago, ..holder }))
+        let (mut holders, waiters) = read.await?;
+        for holder in &mut holders {
+            let owner = holder::parse(&holder.owner).map(|(_, owner)| owner);
+            holder.requested_ago = owner.and_then(|owner| age_of(owner, self.now_ms()));
+            holder.waiters = waiters;
+        }
+        // An owner ID begins with its time, so the oldest reader comes first.
+        holders.sort_by_key(|holder| holder::parse(&holder.owner).map(|(_, owner)| owner));
+        Ok(holders)
     }
 
     pub(super) async fn holders(
         &self,
         names: &[String],
         waiters: Waiters,
-    ) -> Result<Vec<Option<Holder>>, NodeFailure> {
+    ) -> Result<Vec<Vec<Holder>>, NodeFailure> {
         let read = |index: usize| async move {
-            self.holder(names.get(index).map_or("", String::as_str), waiters).await
+            self.holders_of(names.get(index).map_or("", String::as_str), waiters).await
         };
         let reads = stream::iter(0..names.len()).map(read);
         reads.buffered(self.calls.profile.concurrency).try_collect().await
@@ -73,13 +80,14 @@ impl Session {
     pub(super) async fn occupancy(&self, names: &[String]) -> Result<Vec<Occupancy>, NodeFailure> {
         let Some(prefix) = listing_prefix(names) else {
             let holders = self.holders(names, Waiters::Skip).await?;
-            return Ok(holders.iter().map(|holder| Occupancy::of(holder.is_some())).collect());
+            return Ok(holders.iter().map(|holders| Occupancy::of(!holders.is_empty())).collect());
         };
 
         let keys: Vec<_> = names.iter().map(|name| self.keys.of(RecordKind::Lock, name)).collect();
         join_all(keys.iter().map(|key| self.claims.after_releases(key))).await;
         let locks = self.entries(RecordKind::Lock, prefix, self.calls.timeout).await?;
-        let is_held = |name: &String| locks.get(name).and_then(describe).is_some();
+        let is_held =
+            |name: &String| locks.get(name).is_some_and(|lock| !holders_of(lock).is_empty());
         Ok(names.iter().map(is_held).map(Occupancy::of).collect())
     }
 
@@ -91,7 +99,7 @@ impl Session {
         let mut entries = self.entries(kind, prefix, SCAN_TIMEOUT).await?;
         entries.retain(|_, stored| {
             if kind == RecordKind::Lock {
-                describe(stored).is_some()
+                !holders_of(stored).is_empty()
             } else {
                 self.parse_record(kind, stored).is_some()
             }
@@ -117,7 +125,7 @@ impl Session {
         Ok(entries.into_iter().filter_map(by_name).collect())
     }
 
-    /// Rewrites the lock with another holder, for at least the time that it has left.
+    /// Replaces the holder with a revoked one, for at least the time that it has left.
     pub(super) async fn revoke(&self, name: &str, holder: &Holder) -> Outcome {
         let key = self.keys.of(RecordKind::Lock, name);
         let expected = holder.owner.clone();
@@ -125,15 +133,14 @@ impl Session {
         self.run(Class::Holder, |store| async move {
             for _ in 0..TRIES {
                 let Some(lock) = store.get(&key).await? else { return Ok(Answer::Missing) };
-                match describe(&lock) {
-                    Some(current) if current.owner == expected => {}
-                    Some(current) if current.owner == revoked => return Ok(Answer::Done),
-                    Some(_) | None => return Ok(Answer::Missing),
+                let holders = holders_of(&lock);
+                if holders.iter().any(|current| current.owner == revoked) {
+                    return Ok(Answer::Done);
                 }
+                let is_held = holders.iter().any(|current| current.owner == expected);
+                let entry = revoked_entry(&lock, &expected, &revoked).filter(|_| is_held);
+                let Some(entry) = entry else { return Ok(Answer::Missing) };
 
-                // A TTL above the holder's would lengthen later quarantines.
-                let rounded_up = Duration::from_millis(millis(lock.remaining()).saturating_add(1));
-                let entry = Entry::new(Some(revoked.clone()), rounded_up.min(lock.entry.ttl), "");
                 if store.put(&key, Some(lock.version), &entry).await?.is_some() {
                     return Ok(Answer::Done);
                 }
@@ -146,12 +153,26 @@ impl Session {
     pub(super) async fn force_release(&self, name: &str, holder: &Holder) -> Outcome {
         let key = self.keys.of(RecordKind::Lock, name);
         let queue_key = self.keys.queue(name);
-        let holder = Some(holder.owner.clone());
+        let expected = holder.owner.clone();
         self.run(Class::Holder, |store| async move {
             for _ in 0..TRIES {
-                let lock = store.get(&key).await?.filter(|lock| lock.entry.holder == holder);
-                let Some(lock) = lock else { return Ok(Answer::Missing) };
-                if vacate(&store, &key, &queue_key, Some(lock.version)).await? {
+                let Some(lock) = store.get(&key).await? else { return Ok(Answer::Missing) };
+                let (was_held, others) = match Readers::of(&lock) {
+                    Some(mut readers) => (
+                        remove_reader(&mut readers, &expected).is_some(),
+                        readers.entry(lock.entry.holder),
+                    ),
+                    None => (lock.entry.holder.as_ref() == Some(&expected), None),
+                };
+                if !was_held {
+                    return Ok(Answer::Missing);
+                }
+
+                let is_freed = match others {
+                    Some(entry) => store.put(&key, Some(lock.version), &entry).await?.is_some(),
+                    None => vacate(&store, &key, &queue_key, Some(lock.version)).await?,
+                };
+                if is_freed {
                     return Ok(Answer::Done);
                 }
             }
@@ -203,6 +224,24 @@ impl Session {
         };
         Some(format!("{}: {why}", NodeFailure::UNWRITABLE))
     }
+}
+
+/// Returns the entry in which `revoked` replaces the holder `expected`.
+fn revoked_entry(lock: &Stored, expected: &str, revoked: &str) -> Option<Entry> {
+    if let Some(mut readers) = Readers::of(lock) {
+        let reader = remove_reader(&mut readers, expected)?;
+        readers.add(Reader { holder: revoked.to_owned(), ..reader });
+        return readers.entry(lock.entry.holder.clone());
+    }
+
+    // A TTL above the holder's would lengthen later quarantines.
+    let rounded_up = Duration::from_millis(millis(lock.remaining()).saturating_add(1));
+    Some(Entry::new(Some(revoked.to_owned()), rounded_up.min(lock.entry.ttl), ""))
+}
+
+fn remove_reader(readers: &mut Readers, holder: &str) -> Option<Reader> {
+    let (_, owner) = holder::parse(holder)?;
+    readers.remove(owner)
 }
 
 /// Returns the `<name>#` of a semaphore's slots, if there are enough of them for a listing.

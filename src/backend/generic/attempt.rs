@@ -20,7 +20,8 @@ use super::{
     claim::{Claim, Phase, Written},
     holder::owner_of,
     monitor::try_scratch,
-    queue::{self, Queue},
+    queue::{HEARTBEAT, Queue, WRITER_TIMEOUT},
+    readers::Readers,
     turn::{self, Observation, Turn},
 };
 use crate::{
@@ -34,18 +35,27 @@ pub(super) enum Attempt {
     Refused(Refusal),
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) struct Refusal {
     /// [`Turn::Ours`] if other clients kept writing first.
     pub(super) turn: Turn,
     pub(super) lock: Option<Observation>,
     pub(super) owner: Option<OwnerId>,
-    /// The version of the wait queue.
-    pub(super) queue: Option<u64>,
+    pub(super) has_readers: bool,
+    pub(super) queue: QueueObservation,
+    /// For a reader, the writers that were queued at its first attempt.
+    pub(super) earlier_writers: Option<Arc<[String]>>,
     /// The number of earlier waiters.
     pub(super) ahead: usize,
     /// Whether a write to the queue or the lock conflicted.
     pub(super) has_conflicted: bool,
+}
+
+/// The version of the wait queue, and when its first read returned.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct QueueObservation {
+    pub(super) version: Option<u64>,
+    since: Moment,
 }
 
 impl Refusal {
@@ -77,6 +87,8 @@ pub(super) struct Request {
     /// Set if the client's latest write has failed.
     pub(super) scratch_key: Option<String>,
     pub(super) seen: Option<Observation>,
+    pub(super) seen_queue: Option<QueueObservation>,
+    pub(super) earlier_writers: Option<Arc<[String]>>,
     pub(super) was_new_name: Arc<AtomicBool>,
 }
 
@@ -86,7 +98,7 @@ impl Request {
     ///
     /// Starts over if the write to the lock conflicts, for up to `TRIES` tries in total.
     pub(super) async fn attempt(mut self, claim: &mut Claim) -> Result<Attempt, NodeFailure> {
-        let id = queue::id_of(claim.owner);
+        let id = claim.queue_id.clone();
         let mut tries = 0_usize;
         loop {
             tries = tries.saturating_add(1);
@@ -99,12 +111,23 @@ impl Request {
             // Track when this version was first seen, which gives a lower bound on its age.
             self.seen = lock.as_ref().map(|lock| Observation::after(self.seen, lock, now));
             let queue = self.read_queue(claim, lock.as_ref()).await?;
+            let (seen_queue, queue_age) = self.observe(&queue);
+            if claim.is_reader && self.earlier_writers.is_none() {
+                self.earlier_writers = Some(queue.ahead_of(&id).map(str::to_owned).collect());
+            }
 
-            // 2. Decide whose turn it is.
+            // 2. Decide whose turn it is. A reader's turn beside other readers depends only on the queue.
             let ahead = queue.ahead_of(&id).count();
-            let turn = self.turn(claim, lock.as_ref(), now, ahead);
+            let readers = lock.as_ref().and_then(|lock| self.store.calls.readers_of(lock));
+            let mut turn = self.turn(claim, lock.as_ref(), now, ahead);
+            let has_readers = readers.is_some() && matches!(turn, Turn::Held(_));
+            let is_beside_readers = claim.is_reader && has_readers;
+            if is_beside_readers && !readers.as_ref().is_some_and(Readers::is_full) {
+                turn = self.reader_turn(&queue, queue_age);
+            }
+
             let owner = lock.as_ref().and_then(owner_of);
-            if owner == Some(claim.owner) {
+            if lock.as_ref().is_some_and(|lock| claim.owns(lock)) {
                 // An earlier write of this claim has applied without a timely reply.
                 claim.phase = Phase::Rewriting;
             }
@@ -113,26 +136,34 @@ impl Request {
                 turn,
                 lock: self.seen,
                 owner,
-                queue: queue.version,
+                has_readers,
+                queue: seen_queue,
+                earlier_writers: self.earlier_writers.clone(),
                 ahead,
                 has_conflicted: false,
             };
 
-            // 3. If it is another claim's turn, a waiter joins the queue.
+            // 3. If it is another claim's turn, a waiter joins the queue. Beside readers, only writers do,
+            // so that a change of the queue shows that one of them is alive.
             if turn != Turn::Ours {
-                if !self.waits {
+                if !self.waits || is_beside_readers {
                     return Ok(Attempt::Refused(refusal));
                 }
-                let has_joined = self.join(claim, &queue, &id).await?;
+                let must_refresh = has_readers && queue_age >= HEARTBEAT;
+                let has_joined = self.join(claim, &queue, &id, must_refresh).await?;
                 return Ok(Attempt::Refused(Refusal { has_conflicted: !has_joined, ..refusal }));
             }
 
             // 4. Otherwise, take the lock.
             if let Some(written) = self.write_lock(claim, lock.as_ref()).await? {
-                if let Some(replaced) = &lock {
+                // A reader that joins others leaves the live writers in the queue.
+                let has_joined_readers =
+                    claim.is_reader && readers.is_some() && queue_age < WRITER_TIMEOUT;
+                let replaced = lock.as_ref().filter(|_| !has_joined_readers);
+                if let Some(replaced) = replaced.filter(|_| !is_beside_readers) {
                     self.log_takeover(claim, replaced, ahead);
                 }
-                self.try_leave_queue(claim, &queue, &id, lock.as_ref()).await;
+                self.try_leave_queue(claim, &queue, &id, replaced).await;
                 return Ok(Attempt::Granted(written));
             }
 
@@ -154,6 +185,24 @@ impl Request {
         }
     }
 
+    /// Returns the observation of a queue that has just been read, and a lower bound on its age.
+    fn observe(&mut self, queue: &Queue) -> (QueueObservation, Duration) {
+        let now = self.store.calls.clock.now();
+        let unchanged = self.seen_queue.filter(|seen| seen.version == queue.version);
+        let seen = unchanged.unwrap_or(QueueObservation { version: queue.version, since: now });
+        self.seen_queue = Some(seen);
+        (seen, queue.age.max(now.since(seen.since)))
+    }
+
+    /// Returns a reader's turn while other readers have the lock. It waits only for the live writers
+    /// that were queued at its first attempt, because later ones could keep it out for ever.
+    fn reader_turn(&self, queue: &Queue, queue_age: Duration) -> Turn {
+        let earlier = self.earlier_writers.as_deref().unwrap_or_default();
+        let is_behind_writer = queue.ids().any(|id| earlier.iter().any(|writer| writer == id));
+        let left = WRITER_TIMEOUT.saturating_sub(queue_age);
+        if is_behind_writer && !left.is_zero() { Turn::Reserved(left) } else { Turn::Ours }
+    }
+
     /// Takes the lock, provided that its entry is still `lock`. Returns `None` on a conflict.
     async fn write_lock(
         &mut self,
@@ -168,8 +217,7 @@ impl Request {
             check_replies(&self.store, &key).await?;
         }
 
-        let expected = lock.map(|lock| lock.version);
-        let taken = claim.take(&self.store, expected, &self.identity, self.ttl).await;
+        let taken = claim.take(&self.store, lock, &self.identity, self.ttl).await;
 
         // If this write created the entry, the client's next acquisition may skip its read.
         let is_new_name = lock.is_none() && matches!(taken, Ok(Some(_)));
@@ -202,11 +250,17 @@ impl Request {
     }
 
     /// Adds the claim to this version of the queue. Returns `false` on a conflict.
-    async fn join(&self, claim: &mut Claim, queue: &Queue, id: &str) -> Result<bool, NodeFailure> {
+    async fn join(
+        &self,
+        claim: &mut Claim,
+        queue: &Queue,
+        id: &str,
+        must_refresh: bool,
+    ) -> Result<bool, NodeFailure> {
         // Noted first, because a write can apply without a reply.
         claim.is_queued = true;
         claim.has_request |= self.is_starved;
-        queue.join(&self.store, &claim.queue_key, id, self.is_starved).await
+        queue.join(&self.store, &claim.queue_key, id, self.is_starved, must_refresh).await
     }
 
     /// Tries to remove a granted claim from the queue. Renewal has not started, so this may take

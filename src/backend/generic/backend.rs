@@ -105,10 +105,12 @@ impl Locks for GenericBackend {
     }
 
     fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>> {
-        self.request(self.0.holder(name, Waiters::Skip))
+        self.request(
+            self.0.holders_of(name, Waiters::Skip).map_ok(|holders| holders.into_iter().next()),
+        )
     }
 
-    fn holders<'a>(&'a self, names: &'a [String]) -> Pending<'a, Vec<Option<Holder>>> {
+    fn holders<'a>(&'a self, names: &'a [String]) -> Pending<'a, Vec<Vec<Holder>>> {
         self.request(self.0.holders(names, Waiters::Count))
     }
 

@@ -74,6 +74,8 @@ pub(super) struct Tracked {
     pub(super) claims: Arc<Claims>,
     pub(super) key: String,
     pub(super) owner: OwnerId,
+    /// Set before the claim's next operation after a downgrade.
+    pub(super) is_reader: AtomicBool,
     claim: AsyncMutex<Claim>,
     release: Mutex<Release>,
     has_ended: AtomicBool,
@@ -135,6 +137,7 @@ impl Claims {
             claims: Arc::clone(self),
             key: claim.key.clone(),
             owner: claim.owner,
+            is_reader: AtomicBool::new(claim.is_reader),
             claim: AsyncMutex::new(claim),
             release: Mutex::new(release),
             has_ended: AtomicBool::new(false),

@@ -2,6 +2,8 @@
 //!
 //! Any other text belongs to the client of another library.
 
+use std::time::Duration;
+
 use crate::{
     backend::store::Stored,
     types::{Holder, OwnerId},
@@ -27,18 +29,14 @@ pub(super) fn owner_of(lock: &Stored) -> Option<OwnerId> {
     Some(owner)
 }
 
-/// Returns the holder of a lock that has not expired.
-pub(super) fn describe(lock: &Stored) -> Option<Holder> {
-    let text = lock.entry.holder.as_deref()?;
-    if lock.remaining().is_zero() {
-        return None;
-    }
-
-    Some(Holder {
+/// Describes the holder `text`, without its waiters and age.
+pub(super) fn describe(text: &str, remaining: Duration, is_reader: bool) -> Holder {
+    Holder {
         owner: text.to_owned(),
         identity: parse(text).map_or(text, |(identity, _)| identity).to_owned(),
-        remaining: lock.remaining(),
+        remaining,
         waiters: None,
         requested_ago: None,
-    })
+        is_reader,
+    }
 }

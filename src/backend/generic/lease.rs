@@ -3,7 +3,11 @@
 //! A lease's *claim* tracks its writes to the lock. Renewals and the release use the claim one at a
 //! time, under a mutex.
 
-use std::{ops::Deref, sync::Arc, time::Duration};
+use std::{
+    ops::Deref,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use tokio::time::sleep;
 
@@ -52,6 +56,7 @@ impl Lease {
 
         let renew = async move {
             let mut claim = tracked.lock().await?;
+            claim.is_reader = tracked.is_reader.load(Ordering::Relaxed);
             // A release needs the mutex that was just locked, so it interrupts a slow renewal. The
             // release also cleans up the unanswered write.
             let yield_to_release = async {

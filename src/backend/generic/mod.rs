@@ -16,6 +16,8 @@
 //! age, or the client measures how long the version stays unchanged. Neither measurement can exceed
 //! the real age, so a lock never expires early.
 //!
+//! [`readers`] share the lock's entry, each with its own expiry.
+//!
 //! Waiters queue under a separate key, where they cannot disturb renewals.
 //! Mutual exclusion depends only on the lock's key. The queue only decides who tries first.
 
@@ -25,9 +27,10 @@ mod retries;
 mod shares;
 mod backlog;
 mod slots;
+mod holder;
+mod readers;
 mod calls;
 mod monitor;
-mod holder;
 mod turn;
 mod queue;
 mod claim;

@@ -2,15 +2,15 @@
 //!
 //! A free lock is briefly *reserved* for the earlier waiters in its queue.
 
-use std::{future::pending, mem, time::Duration};
+use std::{future::pending, mem, sync::Arc, time::Duration};
 
 use tokio::time::{sleep, timeout};
 
 use super::{
-    attempt::Refusal,
+    attempt::{QueueObservation, Refusal},
     calls::Calls,
     claims::ClaimGuard,
-    queue::REFRESH_AFTER,
+    queue::{HEARTBEAT, REFRESH_AFTER},
     session::Session,
     turn::{self, Observation, Turn},
 };
@@ -38,17 +38,25 @@ impl Pacing {
 
     /// The version of the lock that the latest attempt found.
     pub(super) fn seen(&self) -> Option<Observation> {
-        self.latest?.lock
+        self.latest.as_ref()?.lock
+    }
+
+    pub(super) fn seen_queue(&self) -> Option<QueueObservation> {
+        Some(self.latest.as_ref()?.queue)
+    }
+
+    pub(super) fn earlier_writers(&self) -> Option<Arc<[String]>> {
+        self.latest.as_ref()?.earlier_writers.clone()
     }
 
     pub(super) fn is_starved(&self, now: Moment) -> bool {
-        self.latest.is_some_and(|refusal| refusal.has_conflicted)
+        self.latest.as_ref().is_some_and(|refusal| refusal.has_conflicted)
             && now.since(self.queued) >= STARVED_AFTER
     }
 
     /// Whether the latest refusal had the same reason, holder and queue position.
     pub(super) fn is_repeated(&self, refusal: &Refusal) -> bool {
-        self.latest.is_some_and(|latest| {
+        self.latest.as_ref().is_some_and(|latest| {
             mem::discriminant(&latest.turn) == mem::discriminant(&refusal.turn)
                 && latest.owner == refusal.owner
                 && latest.ahead == refusal.ahead
@@ -70,7 +78,7 @@ impl Pacing {
         // A notification was spurious if the attempt after it found no change.
         let follows_notification = mem::take(&mut self.was_notified);
         let is_spurious = follows_notification && self.is_unchanged(&refusal);
-        self.record(refusal, now);
+        self.record(&refusal, now);
 
         // A waiter polls less often if it is far back in the queue or has not moved for a while.
         let time_at_position = now.since(self.at_position_since);
@@ -88,7 +96,10 @@ impl Pacing {
             Turn::Ours => return sleep(poll.min(left)).await,
         };
 
-        let until_next_read = read_interval(calls, poll);
+        let mut until_next_read = read_interval(calls, poll);
+        if refusal.has_readers {
+            until_next_read = until_next_read.min(HEARTBEAT);
+        }
         let max_wait = until_next_read.min(until_turn).min(left);
         let changed = wait_for_change(session, name, claim, &refusal);
         self.was_notified = timeout(max_wait, changed).await.is_ok();
@@ -97,11 +108,12 @@ impl Pacing {
     /// Whether the latest refusal found the same versions of the lock and its queue.
     fn is_unchanged(&self, refusal: &Refusal) -> bool {
         self.latest
+            .as_ref()
             .is_some_and(|latest| latest.lock == refusal.lock && latest.queue == refusal.queue)
     }
 
-    fn record(&mut self, refusal: Refusal, now: Moment) {
-        let previous = self.latest.replace(refusal);
+    fn record(&mut self, refusal: &Refusal, now: Moment) {
+        let previous = self.latest.replace(refusal.clone());
         if previous.is_none_or(|previous| previous.ahead != refusal.ahead) {
             self.at_position_since = now;
         }
@@ -119,7 +131,7 @@ async fn wait_for_change(session: &Session, name: &str, claim: &ClaimGuard, refu
     let queue_changed = async {
         match refusal.turn {
             Turn::Reserved(_) => {
-                calls.changed(&session.keys.queue(name), refusal.queue).await;
+                calls.changed(&session.keys.queue(name), refusal.queue.version).await;
             }
             Turn::Held(_) | Turn::Ours => pending().await,
         }

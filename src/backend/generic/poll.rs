@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::{
     calls::Class,
-    holder::describe,
+    readers::holders_of,
     session::{Listing, Session},
 };
 use crate::backend::{
@@ -40,7 +40,9 @@ impl Session {
 
     pub(super) async fn poll_locks(&self, names: &[String]) -> Vec<Option<PolledLock>> {
         let reads = self.poll_entries(RecordKind::Lock, names).await.into_iter();
-        reads.map(|read| Some(PolledLock::of(read.ok()?.as_ref().and_then(describe)))).collect()
+        reads
+            .map(|read| Some(PolledLock::of(read.ok()?.and_then(|lock| holders_of(&lock).pop()))))
+            .collect()
     }
 
     /// Returns one read for each name.

@@ -3,6 +3,9 @@
 //! It has its own key, so that waiters cannot make a renewal conflict. Each hand-off rewrites it,
 //! so the writes of a slower client can conflict forever. That client then leaves its ID in a second
 //! entry, the *requests*, and the next waiter adds it to the queue.
+//!
+//! A reader's ID ends in `+`. While readers have the lock, only writers add themselves to the queue,
+//! and rewrite it every second. Readers pass the writers of a queue that stays unchanged.
 
 use std::time::Duration;
 
@@ -16,6 +19,11 @@ use crate::{
 const LINGER: Duration = Duration::from_secs(60);
 /// A waiter rewrites a queue of this age.
 pub(super) const REFRESH_AFTER: Duration = Duration::from_secs(30);
+/// How often waiting writers rewrite the queue while readers have the lock.
+pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
+/// Readers ignore the writers in a queue that has not changed for this long.
+pub(super) const WRITER_TIMEOUT: Duration = Duration::from_secs(4);
+const READER_MARK: char = '+';
 /// The TTL of the second entry.
 const REQUEST_TTL: Duration = Duration::from_secs(2);
 /// Later waiters are not queued, and count all of these as ahead.
@@ -25,7 +33,8 @@ pub(super) const MAX_QUEUED: usize = 100;
 pub(super) struct Queue {
     pub(super) version: Option<u64>,
     ids: String,
-    is_stale: bool,
+    /// A lower bound on the time since the last write.
+    pub(super) age: Duration,
 }
 
 /// Returns an entry without a holder.
@@ -34,8 +43,12 @@ pub(super) fn unheld(data: String) -> Entry {
 }
 
 /// Returns a waiter's ID, which does not reveal its whole owner ID.
-pub(super) fn id_of(owner: OwnerId) -> String {
+pub(super) fn writer_id(owner: OwnerId) -> String {
     format!("{:016x}", owner.bits() & u128::from(u64::MAX))
+}
+
+pub(super) fn reader_id(owner: OwnerId) -> String {
+    format!("{}{READER_MARK}", writer_id(owner))
 }
 
 impl Queue {
@@ -45,17 +58,19 @@ impl Queue {
 
     fn parse(stored: Stored) -> Self {
         let version = Some(stored.version);
-        let is_stale = stored.age >= REFRESH_AFTER;
+        let age = stored.age;
         let ids = if stored.remaining().is_zero() { String::new() } else { stored.entry.data };
-        Self { version, ids, is_stale }
+        Self { version, ids, age }
     }
 
     pub(super) fn ids(&self) -> impl Iterator<Item = &str> {
         self.ids.split_ascii_whitespace()
     }
 
+    /// Returns the earlier waiters for which `id` must wait. For a reader, those are only the writers.
     pub(super) fn ahead_of<'a>(&'a self, id: &'a str) -> impl Iterator<Item = &'a str> {
-        self.ids().take_while(move |other| *other != id)
+        let earlier = self.ids().take_while(move |other| *other != id);
+        earlier.filter(move |other| !(id.ends_with(READER_MARK) && other.ends_with(READER_MARK)))
     }
 
     /// Adds a waiter to this version of the queue, or refreshes it. Returns `false` on a conflict.
@@ -68,11 +83,12 @@ impl Queue {
         key: &str,
         id: &str,
         is_starved: bool,
+        must_refresh: bool,
     ) -> Result<bool, NodeFailure> {
         let mut ids: Vec<&str> = self.ids().collect();
         // If the waiter is already queued or the queue is full, a write is only needed to keep an
         // old queue from expiring. A waiter that does not fit waits without a place.
-        let needs_write = self.is_stale || can_add(&ids, id);
+        let needs_write = must_refresh || self.age >= REFRESH_AFTER || can_add(&ids, id);
         if !needs_write {
             return Ok(true);
         }

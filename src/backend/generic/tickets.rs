@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::{
     calls::{Class, TRIES, Timed, call_timeout, too_many_conflicts},
     claim::{Claim, Written, vacate},
-    claims::{Release, Undo},
+    claims::Undo,
     holder::{self, owner_of},
     lease::Lease,
     session::Session,
@@ -146,7 +146,7 @@ impl Session {
         // Until the lock is granted, dropping the claim restores the detached lock.
         let clock = self.calls.clock;
         let undo = Some(undo_for(ticket, clock.now().plus(left)));
-        let claim = self.begin_claim(&ticket.name, owner, Release { ttl: params.ttl, undo });
+        let claim = self.begin_claim(&ticket.name, owner, params, undo);
         // Wait for this client's background releases of the lock. One of them may be restoring the
         // detached lock after an earlier attempt.
         self.claims.after_releases(&claim.0.key).await;
@@ -243,8 +243,7 @@ impl Request {
             match self.state(&lock, own_write) {
                 // The entry is still the detached lock.
                 TicketState::Unused => {
-                    own_write =
-                        claim.take(store, Some(lock.version), &self.identity, self.ttl).await?;
+                    own_write = claim.take(store, Some(&lock), &self.identity, self.ttl).await?;
                 }
                 TicketState::Ours(written) => return Ok(Resumed::Granted(written)),
                 // Another attempt with the same ticket holds the lock.

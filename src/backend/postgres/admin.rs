@@ -13,21 +13,23 @@ use super::{
     monitor::UNIX_MS,
     pool::{Call, queue_index},
     replication::Replication,
-    schema,
+    schema::{self, Revision},
     session::Session,
     sql::{Bytea, DURABLE, from_hex},
 };
 use crate::{
     backend::interface::RecordKind,
     types::{
-        Answer, Diagnosis, Holder, NodeFailure, Outcome, OwnerId, REVOKED, Record, holder::age_of,
-        millis, record::superseded,
+        Answer, Diagnosis, Holder, NodeFailure, OptionsError, Outcome, OwnerId, REVOKED, Record,
+        holder::age_of, millis, record::superseded,
     },
 };
 
 const SILENT_SERVER: &str = "check the server and its address; behind a pooler such as PgBouncer, \
     the pool may be full, so set pool_mode=transaction or enlarge it";
 const PAGE_SIZE: usize = 1_000;
+/// The owner of a lock's row while readers have it.
+const READERS: &str = "00000000000000000000000000000000";
 const HOLDER_COLUMNS: &str = "owner, encode(identity, 'hex'), remaining_ms, waiters";
 /// Identifies the transactions that delay cleanup, but whose start is hidden because they belong to another role.
 const HIDDEN_TRANSACTIONS: &str = "
@@ -38,10 +40,10 @@ const HIDDEN_TRANSACTIONS: &str = "
 /// How long a hidden transaction must stay open to be reported.
 const OBSERVATION: Duration = Duration::from_secs(2);
 
-/// A lock whose holder is to be read, and where to store that holder.
+/// A lock whose holders are to be read, and where to store them.
 struct HolderLookup<'a> {
     lock: Bytea,
-    holder: &'a mut Option<Holder>,
+    holders: &'a mut Vec<Holder>,
 }
 
 impl Session {
@@ -62,29 +64,29 @@ impl Session {
         let lock = self.key(RecordKind::Lock, name);
         let sql = format!("SELECT {HOLDER_COLUMNS} FROM quorumlock.holders WHERE name = {lock}");
         let rows = self.rows(Call::for_lock(&lock, sql)).await?;
-        Ok(rows.first().map(|row| parse_holder(row, self.now_ms())))
+        let mut holders = rows.iter().map(|row| parse_holder(row, self.now_ms())).collect();
+        self.fill_readers(&mut [HolderLookup { lock, holders: &mut holders }]).await?;
+        Ok(holders.into_iter().next())
     }
 
-    /// Returns the holder of each lock, in the order of `names`.
+    /// Returns the holders of each lock, in the order of `names`.
     ///
     /// The pool sends the calls for one lock through one queue. The reads are grouped by that
     /// queue, so that they run after the client's pending releases of those locks.
-    pub(super) async fn holders(
-        &self,
-        names: &[String],
-    ) -> Result<Vec<Option<Holder>>, NodeFailure> {
+    pub(super) async fn holders(&self, names: &[String]) -> Result<Vec<Vec<Holder>>, NodeFailure> {
         // Pair each lock with its entry in the result, which `fill_holders` writes to.
-        let mut holders = vec![None; names.len()];
+        let mut holders = vec![Vec::new(); names.len()];
         let mut by_queue = BTreeMap::<u64, Vec<HolderLookup<'_>>>::new();
-        for (name, holder) in names.iter().zip(&mut holders) {
+        for (name, holders) in names.iter().zip(&mut holders) {
             let lock = self.key(RecordKind::Lock, name);
             let queue = queue_index(&lock);
-            by_queue.entry(queue).or_default().push(HolderLookup { lock, holder });
+            by_queue.entry(queue).or_default().push(HolderLookup { lock, holders });
         }
 
         for lookups in by_queue.values_mut() {
             for page in lookups.chunks_mut(PAGE_SIZE) {
                 self.fill_holders(page).await?;
+                self.fill_readers(page).await?;
             }
         }
         Ok(holders)
@@ -106,7 +108,35 @@ impl Session {
             // The column after the four `HOLDER_COLUMNS` is the lock's index in the page.
             let Ok(index) = text(&row, 4).parse::<usize>() else { continue };
             if let Some(lookup) = page.get_mut(index) {
-                *lookup.holder = Some(parse_holder(&row, self.now_ms()));
+                lookup.holders.push(parse_holder(&row, self.now_ms()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces each holder in `page` that stands for readers with those readers, oldest first.
+    async fn fill_readers(&self, page: &mut [HolderLookup<'_>]) -> Result<(), NodeFailure> {
+        let mut shared = Vec::new();
+        for lookup in page {
+            if let Some(placeholder) = lookup.holders.pop_if(|holder| holder.owner == READERS) {
+                shared.push((lookup, placeholder.waiters));
+            }
+        }
+        if shared.is_empty() {
+            return Ok(());
+        }
+
+        let locks: Vec<String> = shared.iter().map(|(lookup, _)| lookup.lock.to_string()).collect();
+        let sql = format!(
+            "SELECT owner, encode(identity, 'hex'), quorumlock.ms_until(expires_at), NULL, number - 1
+            FROM unnest(ARRAY[{}]) WITH ORDINALITY page (lock_name, number), quorumlock.readers(lock_name) ORDER BY owner",
+            locks.join(",")
+        );
+        for row in self.rows(Call::new(sql)).await? {
+            let Ok(index) = text(&row, 4).parse::<usize>() else { continue };
+            if let Some((lookup, waiters)) = shared.get_mut(index) {
+                let reader = parse_holder(&row, self.now_ms());
+                lookup.holders.push(Holder { waiters: *waiters, is_reader: true, ..reader });
             }
         }
         Ok(())
@@ -150,7 +180,8 @@ impl Session {
         // The holder may have been read from another backend.
         let Some(owner) = OwnerId::parse(&holder.owner) else { return Ok(Answer::Missing) };
         let lock = self.key(RecordKind::Lock, name);
-        let sql = format!("SELECT quorumlock.release({lock}, '{owner}'), {DURABLE}");
+        let function = if holder.is_reader() { "release_shared" } else { "release" };
+        let sql = format!("SELECT quorumlock.{function}({lock}, '{owner}'), {DURABLE}");
         let rows = self.rows(Call::for_lock(&lock, sql)).await?;
         let was_held = rows.iter().any(|row| text(row, 0).starts_with("released"));
         Ok(if was_held { Answer::Done } else { Answer::Missing })
@@ -161,10 +192,12 @@ impl Session {
         let Some(owner) = OwnerId::parse(&holder.owner) else { return Ok(Answer::Missing) };
         let revoked = holder.revoked_owner();
         let lock = self.key(RecordKind::Lock, name);
+        // This is `reader_name`, which revision 3 lacks. A writer may have become a reader since it was read.
+        let reader = format!("decode('ff', 'hex') || {lock} || decode('ff{owner}', 'hex')");
         let sql = format!(
             "UPDATE quorumlock.locks SET owner = '{revoked}', identity = '{REVOKED}'
             FROM pg_advisory_xact_lock(quorumlock.mutex({lock}))
-            WHERE name = {lock} AND owner IN ('{owner}', '{revoked}') AND expires_at > clock_timestamp()
+            WHERE name IN ({lock}, {reader}) AND owner IN ('{owner}', '{revoked}') AND expires_at > clock_timestamp()
             RETURNING {DURABLE}"
         );
         let rows = self.rows(Call::for_lock(&lock, sql)).await?;
@@ -277,6 +310,9 @@ impl Session {
             findings.push(text(&row, 1).to_owned());
         }
         diagnosis.problems.extend(survey.problem());
+        if survey.revision == Some(Revision::WithoutReaders) {
+            diagnosis.warnings.push(OptionsError::SchemaLacksReaders.to_string());
+        }
         self.add_activity_findings(diagnosis, trusts_durability).await?;
 
         // Fail only now, so that a role that cannot read the schema still gets the findings above.
@@ -343,6 +379,7 @@ fn parse_holder(row: &SimpleQueryRow, now_ms: u64) -> Holder {
         remaining: duration(row, 2),
         waiters: text(row, 3).parse().ok(),
         requested_ago,
+        is_reader: false,
     }
 }
 

@@ -37,6 +37,7 @@ struct Entry {
     lock: Bytea,
     turn: Arc<Notify>,
     undo_until: Option<u64>,
+    is_reader: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -64,6 +65,7 @@ pub(super) struct Claim {
     pub(super) turn: Arc<Notify>,
     /// Set while the claim is an attempt to resume a detached lock, which expires at this Unix time.
     undo_until: Option<u64>,
+    is_reader: AtomicBool,
     needs_release: AtomicBool,
 }
 
@@ -99,9 +101,20 @@ impl Claims {
     ) -> Claim {
         let claims = Arc::clone(self);
         let turn = Arc::default();
-        self.by_owner()
-            .insert(owner, Entry { lock: lock.clone(), turn: Arc::clone(&turn), undo_until });
-        Claim { claims, lock, owner, turn, undo_until, needs_release: AtomicBool::new(true) }
+        let entry =
+            Entry { lock: lock.clone(), turn: Arc::clone(&turn), undo_until, is_reader: false };
+        self.by_owner().insert(owner, entry);
+
+        let is_reader = AtomicBool::new(false);
+        Claim {
+            claims,
+            lock,
+            owner,
+            turn,
+            undo_until,
+            is_reader,
+            needs_release: AtomicBool::new(true),
+        }
     }
 
     /// Wakes the waiter whose owner ID starts with these eight digits, if it belongs to this client.
@@ -115,22 +128,14 @@ impl Claims {
     /// Queues a release immediately. The future retries it until it is confirmed or the pool has
     /// shut down.
     ///
-    /// `undo_until` is set if `owner` was trying to take over a *detached* lock, which its holder
-    /// exchanged for a ticket. The release then returns the lock to that ticket instead of freeing it,
-    /// and the lock expires at `undo_until`, a Unix time in milliseconds.
-    ///
     /// With `Urgency::Shutdown`, retries skip the backoff that all calls share during an outage.
     fn release_with_retries(
         self: &Arc<Self>,
         lock: &Bytea,
         owner: OwnerId,
-        undo_until: Option<u64>,
+        call: Call,
         urgency: Urgency,
     ) -> impl Future<Output = ()> + use<> {
-        let call = match undo_until {
-            Some(until) => undo_call(lock, owner, until),
-            None => release_call(lock, owner),
-        };
         let this = Arc::clone(self);
         let lock = lock.clone();
         // Submitted outside the future, so that it is queued even before the future is polled.
@@ -196,7 +201,8 @@ impl Claims {
             .by_owner()
             .iter()
             .map(|(owner, entry)| {
-                self.release_with_retries(&entry.lock, *owner, entry.undo_until, Urgency::Shutdown)
+                let call = release_call(&entry.lock, *owner, entry.undo_until, entry.is_reader);
+                self.release_with_retries(&entry.lock, *owner, call, Urgency::Shutdown)
             })
             .collect();
         // With a shared cooperative budget, most polls of a large set would make no progress.
@@ -211,6 +217,20 @@ impl Claim {
         self.claims.by_owner().entry(self.owner).and_modify(|entry| entry.undo_until = None);
     }
 
+    /// Makes later renewals and the release those of a reader.
+    pub(super) fn become_reader(&self) {
+        self.is_reader.store(true, Ordering::Relaxed);
+        self.claims.by_owner().entry(self.owner).and_modify(|entry| entry.is_reader = true);
+    }
+
+    pub(super) fn is_reader(&self) -> bool {
+        self.is_reader.load(Ordering::Relaxed)
+    }
+
+    fn release_call(&self) -> Call {
+        release_call(&self.lock, self.owner, self.undo_until, self.is_reader())
+    }
+
     /// Records that the server has nothing to release.
     pub(super) fn settle(&self) {
         self.needs_release.store(false, Ordering::Relaxed);
@@ -218,8 +238,7 @@ impl Claim {
     }
 
     pub(super) async fn release(&self, limit: Duration) -> Result<Reply, NodeFailure> {
-        let reply =
-            self.claims.pool.call(release_call(&self.lock, self.owner).timeout(limit)).await?;
+        let reply = self.claims.pool.call(self.release_call().timeout(limit)).await?;
         self.settle();
         self.claims.wake(reply.word(1));
         Ok(reply)
@@ -233,8 +252,12 @@ impl Claim {
 
         let claims = Arc::clone(&self.claims);
         let owner = self.owner;
-        let release =
-            claims.release_with_retries(&self.lock, owner, self.undo_until, Urgency::Background);
+        let release = claims.release_with_retries(
+            &self.lock,
+            owner,
+            self.release_call(),
+            Urgency::Background,
+        );
         claims.pending_releases.fetch_add(1, Ordering::Relaxed);
         let task = self.claims.exit_log.watch(async move {
             if timeout(RELEASE_TIMEOUT, release).await.is_err() {
@@ -254,11 +277,17 @@ impl Drop for Claim {
     }
 }
 
-fn release_call(lock: &Bytea, owner: OwnerId) -> Call {
-    Call::for_lock(lock, format!("SELECT quorumlock.release({lock}, '{owner}')"))
-}
-
-fn undo_call(lock: &Bytea, owner: OwnerId, until: u64) -> Call {
-    let ticket = TicketId::of(owner).owner();
-    Call::for_lock(lock, format!("SELECT quorumlock.undo({lock}, '{owner}', '{ticket}', {until})"))
+/// `undo_until` is set if `owner` was trying to take over a *detached* lock, which its holder
+/// exchanged for a ticket. The release then returns the lock to that ticket instead of freeing it,
+/// and the lock expires at `undo_until`, a Unix time in milliseconds.
+fn release_call(lock: &Bytea, owner: OwnerId, undo_until: Option<u64>, is_reader: bool) -> Call {
+    let sql = match undo_until {
+        Some(until) => {
+            let ticket = TicketId::of(owner).owner();
+            format!("SELECT quorumlock.undo({lock}, '{owner}', '{ticket}', {until})")
+        }
+        None if is_reader => format!("SELECT quorumlock.release_shared({lock}, '{owner}')"),
+        None => format!("SELECT quorumlock.release({lock}, '{owner}')"),
+    };
+    Call::for_lock(lock, sql)
 }

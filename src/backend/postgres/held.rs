@@ -19,8 +19,8 @@ use crate::{
         telemetry::metrics::Reason,
     },
     types::{
-        Answer, DetachError, ExtendError, LockParams, NodeFailure, NodeReports, Outcome, OwnerId,
-        Record, ReleaseError, Ticket,
+        Answer, DetachError, ExtendError, LockParams, NodeFailure, NodeReports, OptionsError,
+        Outcome, OwnerId, Record, ReleaseError, Ticket,
     },
 };
 
@@ -118,6 +118,22 @@ impl interface::Lease for HeldLock {
                 tracing::debug!(node = %self.session.pool.name, lock = &*self.name, %cause, "extension failed");
             }
             outcome::extension(&self.lease, params, reply, |outcome| self.report(outcome))
+        })
+    }
+
+    fn is_reader(&self) -> bool {
+        self.lease.claim.is_reader()
+    }
+
+    fn downgrade(&self) -> Pending<'_, ()> {
+        Box::pin(async move {
+            let is_supported = self.session.supports_readers().await;
+            if !is_supported.map_err(|failure| self.session.pool.unavailable(failure))? {
+                return Err(OptionsError::SchemaLacksReaders.into());
+            }
+            self.lease.claim.become_reader();
+            self.extend(self.lease.params).await.ok();
+            Ok(())
         })
     }
 

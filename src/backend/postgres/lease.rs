@@ -67,9 +67,10 @@ impl Lease {
             // The other half of the validity leaves time to reconnect if the connection was dropped
             // silently.
             let call_timeout = self.remaining().div_f64(2.0).clamp(MIN_RENEWAL_TIMEOUT, cap);
+            let function = if self.claim.is_reader() { "extend_shared" } else { "extend" };
             // `reserved` selects the connection for renewals.
             let call =
-                self.call("extend", &ttl_ms(ttl).to_string()).reserved().timeout(call_timeout);
+                self.call(function, &ttl_ms(ttl).to_string()).reserved().timeout(call_timeout);
             let reply = self.pool().call(call).await?;
 
             match reply.word(0) {

@@ -30,7 +30,7 @@ impl Session {
     pub(super) async fn poll_locks(&self, names: &[String]) -> Vec<Option<PolledLock>> {
         let read = |names| self.holders(names).map_err(|_| ReadFailed);
         let holders = read_in_batches(names, BATCH_SIZE, read).await;
-        holders.into_iter().map(|holder| holder.ok().map(PolledLock::of)).collect()
+        holders.into_iter().map(|holders| Some(PolledLock::of(holders.ok()?.pop()))).collect()
     }
 
     async fn read_records(&self, keys: &[Bytea]) -> Result<Vec<Option<Record>>, ReadFailed> {

@@ -2,12 +2,14 @@
 //! shutdown can find the running work.
 
 use std::{
+    collections::hash_map::Entry,
     hash::BuildHasher,
     ptr,
     sync::{Arc, Weak},
 };
 
 use foldhash::HashMap;
+use smallvec::SmallVec;
 
 use super::enclosing;
 use crate::{
@@ -20,9 +22,8 @@ pub(in crate::client) struct HeldLocks(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// Keyed by the 64-bit hash of the name, to save memory. After a collision, one of the locks
-    /// counts as a plain guard.
-    by_name: HashMap<u64, Weak<dyn Lease>>,
+    /// Keyed by the 64-bit hash of the name, to save memory. Readers share an entry.
+    by_name: HashMap<u64, SmallVec<Weak<dyn Lease>, 1>>,
     is_closed: bool,
 }
 
@@ -35,7 +36,7 @@ impl HeldLocks {
 
     pub(in crate::client) fn insert(&self, lease: &Arc<dyn Lease>) {
         let (mut state, key) = self.locate(lease.name());
-        state.by_name.insert(key, Arc::downgrade(lease));
+        state.by_name.entry(key).or_default().push(Arc::downgrade(lease));
         let is_closed = state.is_closed;
         drop(state);
 
@@ -47,10 +48,10 @@ impl HeldLocks {
 
     pub(in crate::client) fn remove(&self, lease: &Arc<dyn Lease>) {
         let (mut state, key) = self.locate(lease.name());
-        // Another task may already have acquired the lock.
-        let held = state.by_name.get(&key);
-        if held.is_some_and(|held| ptr::addr_eq(held.as_ptr(), Arc::as_ptr(lease))) {
-            state.by_name.remove(&key);
+        let Entry::Occupied(mut entry) = state.by_name.entry(key) else { return };
+        entry.get_mut().retain(|held| !ptr::addr_eq(held.as_ptr(), Arc::as_ptr(lease)));
+        if entry.get().is_empty() {
+            entry.remove();
         }
     }
 
@@ -62,7 +63,8 @@ impl HeldLocks {
 
     /// Returns the locks that the backend still holds.
     pub(in crate::client) fn valid(&self) -> Vec<Arc<dyn Lease>> {
-        let mut leases: Vec<_> = self.0.lock().by_name.values().filter_map(Weak::upgrade).collect();
+        let mut leases: Vec<_> =
+            self.0.lock().by_name.values().flatten().filter_map(Weak::upgrade).collect();
         leases.retain(|lease| !lease.remaining().is_zero());
         leases
     }
@@ -83,14 +85,22 @@ impl HeldLocks {
         if enclosing::is_empty() {
             return None;
         }
-        self.get(name).filter(|lease| enclosing::contains(lease.loss()))
+        self.named(name).find(|lease| enclosing::contains(lease.loss()))
     }
 
+    /// Returns the client's writer of the lock, or its oldest reader.
     pub(in crate::client) fn get(&self, name: &str) -> Option<Arc<dyn Lease>> {
+        self.named(name).next()
+    }
+
+    fn named(&self, name: &str) -> impl Iterator<Item = Arc<dyn Lease>> {
         let (state, key) = self.locate(name);
-        let lease = state.by_name.get(&key).and_then(Weak::upgrade);
+        let held = state.by_name.get(&key).cloned().unwrap_or_default();
         drop(state);
-        lease.filter(|lease| lease.name() == name && !lease.remaining().is_zero())
+
+        let is_valid =
+            move |lease: &Arc<dyn Lease>| lease.name() == name && !lease.remaining().is_zero();
+        held.into_iter().filter_map(|lease| lease.upgrade()).filter(is_valid)
     }
 }
 

@@ -5,6 +5,7 @@ mod held_locks;
 mod context;
 pub(in crate::client) mod spans;
 pub(crate) mod fenced_guard;
+pub(crate) mod shared_guard;
 
 use std::{
     borrow::Borrow,
@@ -188,8 +189,8 @@ impl LockGuard {
         loss::Worker::new(&*self.lease)
     }
 
-    /// Returns a token that is cancelled when this guard is released, dropped or detached, or when
-    /// the lock is [`lost`](Self::lost).
+    /// Returns a token that is cancelled when this guard is released, dropped, detached or downgraded,
+    /// or when the lock is [`lost`](Self::lost).
     ///
     /// Use it to stop spawned tasks that cannot borrow the guard. The token is cancelled before the
     /// release is sent, but **the release does not wait for those tasks**. Await them first, or
@@ -260,7 +261,7 @@ impl LockGuard {
         .await
     }
 
-    /// Returns the fencing token, or `None` if the lock was acquired without one.
+    /// Returns the fencing token, or `None` for a reader and for a lock that was acquired without one.
     ///
     /// A [`FencedGuard`](crate::FencedGuard) always has a token, and keeps it when it is converted to
     /// this type. [`Locker::once`](crate::Locker::once) and its variants also request one.

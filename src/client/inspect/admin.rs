@@ -14,6 +14,9 @@ use crate::{
 impl Locker {
     /// Returns the current holder of a lock, or `None` if it has none.
     ///
+    /// If [readers](Holder::is_reader) hold the lock, this is one of them, and
+    /// [`holders_of`](Self::holders_of) returns all.
+    ///
     /// On Redis, a holder must own the lock on a quorum of nodes, so the result can be `None`
     /// during a hand-off. Use this for monitoring only: the lock may change hands before the call
     /// returns.
@@ -54,7 +57,16 @@ impl Locker {
             .map_err(|error| self.failed_to("read the holder of", name, error))
     }
 
-    /// Returns the name and holder of every held lock, sorted by name.
+    /// Like [`holder`](Self::holder), but ignores readers, which neither lead nor run a job.
+    pub(in crate::client) async fn writer(
+        &self,
+        name: &str,
+    ) -> Result<Option<Holder>, AcquireError> {
+        Ok(self.holder(name).await?.filter(|holder| !holder.is_reader()))
+    }
+
+    /// Returns the name and holder of every held lock, sorted by name. A lock with several
+    /// [readers](Holder::is_reader) has one item for each.
     ///
     /// The result is not an atomic snapshot. On Redis, this scans the whole database and needs the `+scan` permission.
     /// Keys that were set by hand are included; without a TTL, their remaining time is `Duration::MAX`.
@@ -142,14 +154,16 @@ impl Locker {
         names.iter().try_for_each(|name| check_name(name))?;
         self.wait_for_startup().await?;
         let holders = self.backend.holders(&names).await?;
-        Ok(names
-            .into_iter()
-            .zip(holders)
-            .filter_map(|(name, holder)| Some((name, holder?)))
-            .collect())
+
+        let mut held = Vec::new();
+        for (name, holders) in names.iter().zip(holders) {
+            held.extend(holders.into_iter().map(|holder| (name.clone(), holder)));
+        }
+        Ok(held)
     }
 
-    /// Deletes a lock if it still belongs to the acquisition that `holder` describes.
+    /// Deletes a lock if it still belongs to the acquisition that `holder` describes. If that is a
+    /// reader, the other readers keep the lock.
     ///
     /// Prefer [`revoke`](Self::revoke) unless the holder has stopped.
     /// **A running holder does not notice immediately**, so two clients can hold the lock until it

@@ -23,7 +23,7 @@ impl Locker {
     ///
     /// The stream reads the [`holder`](Self::holder) every 250 ms while it is polled, so it can miss
     /// brief holders. Use it to find a leader, not to decide whether to act as one. All streams of
-    /// a client share their requests.
+    /// a client share their requests. [Readers](Self::run_shared) do not count as holders here.
     ///
     /// Nothing is yielded before the first successful read.
     /// `None` means that no holder is known. During an outage or quarantine, the stream yields `None` only
@@ -160,7 +160,7 @@ impl Watch {
     /// Only an error that is not retryable is returned.
     async fn read(&mut self) -> Result<Reading, AcquireError> {
         let sent = self.locker.clock.now();
-        let read = self.locker.holder(&self.name).await;
+        let read = self.locker.writer(&self.name).await;
 
         let may_be_held = self.locker.clock.now() < self.reported_lock_expires;
         let holder = match read {

@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Locker;
 use crate::{
+    backend::interface::Lease,
     client::guard::Guard,
     runtime::{Backoff, Moment},
     types::{
@@ -33,7 +34,8 @@ const OWN_ATTEMPT: &str =
 /// The result of an acquisition that does not wait for a holder.
 pub(in crate::client) enum Tried<G> {
     Acquired(G),
-    Held,
+    /// Contains the holder, if it has been read.
+    Held(Option<Holder>),
     /// Other callers compete for the lock, but none is known to hold it.
     Tied,
 }
@@ -55,7 +57,7 @@ fn is_own(stored: &str, own: &[OwnerId]) -> bool {
 }
 
 /// Describes the holder for an error, if it has an identity. Other programs can store any text as that.
-fn describe(holder: &Holder) -> Option<String> {
+pub(in crate::client) fn describe(holder: &Holder) -> Option<String> {
     if holder.is_detached() {
         return Some("detached, and held until its ticket is resumed or expires".to_owned());
     }
@@ -64,10 +66,28 @@ fn describe(holder: &Holder) -> Option<String> {
         return None;
     }
     let identity = identity.escape_debug();
+    let readers = if holder.is_reader() { "readers, including " } else { "" };
     Some(match holder.requested_ago() {
-        Some(age) => format!("held by {identity} (requested {} ago)", rounded(age)),
-        None => format!("held by {identity}"),
+        Some(age) => format!("held by {readers}{identity} (requested {} ago)", rounded(age)),
+        None => format!("held by {readers}{identity}"),
     })
+}
+
+/// Describes a holder of this client for an error.
+pub(super) fn describe_own(lease: &dyn Lease) -> &'static str {
+    if lease.is_reader() {
+        "held by readers, including this client, in this task or another"
+    } else {
+        "held by this client, in this task or another"
+    }
+}
+
+/// Adds why a reader cannot join the readers that `held_by` describes.
+fn with_reason(held_by: String, are_readers: bool, params: &LockParams) -> String {
+    if are_readers && params.is_reader {
+        return format!("{held_by}, and a writer is waiting or no further reader fits");
+    }
+    held_by
 }
 
 fn rounded(age: Duration) -> String {
@@ -120,7 +140,7 @@ impl Locker {
             // lock. Without such attempts or split votes, a refusal proves another holder.
             let abandoned = self.backend.abandoned_owners(name);
             if abandoned.is_empty() && !self.backend.can_split_votes() {
-                return Ok(Tried::Held);
+                return Ok(Tried::Held(None));
             }
 
             // The refusal is ambiguous, so read the lock. Retry if it shows no other caller.
@@ -133,7 +153,7 @@ impl Locker {
                 Err(_) => self.blocker(name, None, &abandoned).await,
             };
             match blocker {
-                Blocker::OtherOwner => return Ok(Tried::Held),
+                Blocker::OtherOwner => return Ok(Tried::Held(read.ok().flatten())),
                 Blocker::Rivals => return Ok(Tried::Tied),
                 Blocker::Unknown | Blocker::OwnAttempt => {}
             }
@@ -166,12 +186,8 @@ impl Locker {
     ) -> AcquireError {
         if let Some(lease) = self.context.held.get(name) {
             let age = self.clock.now().since(lease.loss().granted_at());
-            let cause = || {
-                format!(
-                    "held by this client, in this task or another (acquired {} ago)",
-                    rounded(age)
-                )
-            };
+            let held_by = format!("{} (acquired {} ago)", describe_own(&*lease), rounded(age));
+            let cause = || with_reason(held_by, lease.is_reader(), params);
             return advise_by_age(refusal, age, params.wait).held_because(cause);
         }
 
@@ -199,7 +215,9 @@ impl Locker {
         let refusal =
             advise_by_age(refusal, holder.requested_ago().unwrap_or_default(), params.wait);
         match describe(&holder) {
-            Some(cause) => refusal.held_because(|| cause),
+            Some(held_by) => {
+                refusal.held_because(|| with_reason(held_by, holder.is_reader(), params))
+            }
             None => refusal,
         }
     }

@@ -37,8 +37,8 @@ impl LockGuard {
     ///
     /// # Errors
     ///
-    /// Returns a [`DetachError`] if the lock was lost, too few nodes replied, or `keep_for` is not
-    /// between 1 ms and 30 days. The lock is then released.
+    /// Returns a [`DetachError`] if the lock was lost, too few nodes replied, the guard is a reader's, or
+    /// `keep_for` is not between 1 ms and 30 days. The lock is then released.
     ///
     /// # Cancel safety
     ///
@@ -63,6 +63,9 @@ impl LockGuard {
     /// ```
     pub async fn detach(self, keep_for: Duration) -> Result<Ticket, DetachError> {
         check_keep_for(keep_for)?;
+        if self.lease().is_reader() {
+            return Err(OptionsError::ReaderNotDetachable.into());
+        }
         if self.is_lost() {
             return Err(DetachError::Lost);
         }

@@ -1,6 +1,6 @@
-//! Recipes that combine several locks: semaphores, read/write locks and sets of locks.
+//! Recipes with several holders or locks: readers, semaphores and sets of locks.
 
 mod overdraft;
 pub(crate) mod multi;
 mod semaphore;
-pub(crate) mod read_write;
+pub(crate) mod readers;

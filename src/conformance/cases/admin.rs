@@ -142,8 +142,8 @@ async fn shutdown_releases_acquisitions_that_are_no_longer_polled(cx: &Context) 
         b.acquire_all(["lock", "job", "all-2"]).await.unwrap(),
         b.permit("permit", 1).await.unwrap(),
         // These two locks are named after the call of `a` that they block.
-        b.write("read").await.unwrap(),
-        b.read("write").await.unwrap(),
+        b.acquire_fenced("read").await.unwrap(),
+        b.acquire_shared("write").await.unwrap(),
     );
     let _held = b.acquire("queued").await.unwrap();
 
@@ -153,8 +153,8 @@ async fn shutdown_releases_acquisitions_that_are_no_longer_polled(cx: &Context) 
         a.run("job", async |_| Ok::<(), crate::RunError>(())).map(drop).boxed_local(),
         a.acquire_all(["all-1", "all-2"]).map(drop).boxed_local(),
         a.permit("permit", 1).map(drop).boxed_local(),
-        a.read("read").map(drop).boxed_local(),
-        a.write("write").map(drop).boxed_local(),
+        a.acquire_shared("read").map(drop).boxed_local(),
+        a.acquire_fenced("write").map(drop).boxed_local(),
     ]));
     assert_waits(&mut calls).await;
     // Also leave a request for a free lock in flight, by polling it only once.
@@ -171,7 +171,7 @@ async fn shutdown_releases_acquisitions_that_are_no_longer_polled(cx: &Context) 
     b.acquire_all(["lock", "job", "all-1", "all-2", "free"]).await.map(drop).unwrap();
     b.permit("permit", 1).await.map(drop).unwrap();
     for name in ["read", "write"] {
-        b.write(name).await.map(drop).unwrap();
+        b.acquire_fenced(name).await.map(drop).unwrap();
     }
     if is_pending {
         assert_eq!(free.await.unwrap_err(), AcquireError::ShutDown);

@@ -71,7 +71,7 @@ async fn each_permit_shows_its_own_caller(cx: &Context) {
     });
     join_all(calls).await;
 
-    let _writer = locker.with_identity("writer").write("catalog").await.unwrap();
+    let _writer = locker.with_identity("writer").acquire_fenced("catalog").await.unwrap();
     assert_eq!(identity_of(&locker, "catalog#write").await, "writer");
 }
 

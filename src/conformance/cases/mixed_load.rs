@@ -95,18 +95,19 @@ async fn readers_and_writers_need_no_timeout(cx: &Context) {
     let (a, b) = cx.long_ttl_pair().await;
     let a = without_waiting(&a);
     let b = without_waiting(&b);
-    let _readers = try_join_all([&a, &b].repeat(4).into_iter().map(|locker| locker.read("read")))
-        .await
-        .unwrap();
-    assert!(a.write("read").await.unwrap_err().is_contended());
+    let _readers =
+        try_join_all([&a, &b].repeat(4).into_iter().map(|locker| locker.acquire_shared("read")))
+            .await
+            .unwrap();
+    assert!(a.acquire_fenced("read").await.unwrap_err().is_contended());
     let names: Vec<String> = (0..5).map(|index| format!("written{index}")).collect();
-    let _writers = try_join_all(names.iter().map(|name| a.write(name))).await.unwrap();
-    assert!(b.read("written0").await.unwrap_err().is_contended());
+    let _writers = try_join_all(names.iter().map(|name| a.acquire_fenced(name))).await.unwrap();
+    assert!(b.acquire_shared("written0").await.unwrap_err().is_contended());
 }
 
 async fn errors_name_the_cause(cx: &Context) {
     let (a, b) = cx.long_ttl_pair().await;
-    let _readers = try_join_all((0..64).map(|_| a.read("lock"))).await.unwrap();
+    let _readers = try_join_all((0..64).map(|_| a.acquire_shared("lock"))).await.unwrap();
     let a = without_waiting(&a);
     let b = without_waiting(&b);
     // The previous call releases the gate in the background.
@@ -115,9 +116,9 @@ async fn errors_name_the_cause(cx: &Context) {
     {
         eventually(cause, async || {
             let error = if is_write {
-                locker.write("lock").await.err()
+                locker.acquire_fenced("lock").await.err()
             } else {
-                locker.read("lock").await.err()
+                locker.acquire_shared("lock").await.err()
             };
             error.unwrap().to_string().contains(cause)
         })

@@ -176,11 +176,11 @@ async fn sets_of_permits_do_not_deadlock(cx: &Context) {
 
 async fn downgrade_admits_readers_but_no_writer(cx: &Context) {
     let (a, b) = cx.long_ttl_pair().await;
-    let writer = a.write("rw").await.unwrap();
-    let (reader, other_reader) = tokio::join!(a.downgrade(writer), b.read("rw"));
+    let writer = a.acquire_fenced("rw").await.unwrap();
+    let (reader, other_reader) = tokio::join!(a.downgrade(writer), b.acquire_shared("rw"));
     other_reader.unwrap().release().await.unwrap();
 
-    let mut next_writer = pin!(b.write("rw"));
+    let mut next_writer = pin!(b.acquire_fenced("rw"));
     assert_waits(&mut next_writer).await;
     reader.unwrap().release().await.unwrap();
     next_writer.await.unwrap().release().await.unwrap();
@@ -208,14 +208,14 @@ async fn jittered_occurrences_run_once_with_their_scheduled_time(cx: &Context) {
 
 async fn readers_share_and_writers_exclude(cx: &Context) {
     let (a, b) = cx.long_ttl_pair().await;
-    let readers = [a.read("rw").await.unwrap(), b.read("rw").await.unwrap()];
+    let readers = [a.acquire_shared("rw").await.unwrap(), b.acquire_shared("rw").await.unwrap()];
     eventually("a free gate", async || b.holder("rw#write").await == Ok(None)).await;
 
-    let mut writer = pin!(a.write("rw"));
+    let mut writer = pin!(a.acquire_fenced("rw"));
     while b.holder("rw#write").await.ok().flatten().is_none() {
         assert_waits(&mut writer).await;
     }
-    let mut late_reader = pin!(b.read("rw"));
+    let mut late_reader = pin!(b.acquire_shared("rw"));
     assert_waits(&mut late_reader).await;
 
     drop(readers);
@@ -225,7 +225,7 @@ async fn readers_share_and_writers_exclude(cx: &Context) {
     let token = writer.token();
     drop(writer);
     drop(late_reader.await.unwrap());
-    assert!(b.write("rw").await.unwrap().token() > token);
+    assert!(b.acquire_fenced("rw").await.unwrap().token() > token);
 }
 
 async fn acquire_all_in_opposite_orders_does_not_deadlock(cx: &Context) {

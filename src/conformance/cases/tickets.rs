@@ -116,9 +116,9 @@ async fn invalid_or_lost_detach_fails(cx: &Context) {
 async fn permits_and_readers_can_be_detached(cx: &Context) {
     let (a, b) = cx.long_ttl_pair().await;
     let permit = a.permit("pool", 1).await.unwrap().detach(HOUR).await.unwrap();
-    let reader = a.read("file").await.unwrap().detach(HOUR).await.unwrap();
+    let reader = a.acquire_shared("file").await.unwrap().detach(HOUR).await.unwrap();
     assert!(b.try_permit("pool", 1).await.unwrap_err().is_contended());
-    let mut writer = pin!(b.write("file"));
+    let mut writer = pin!(b.acquire_fenced("file"));
     assert_waits(&mut writer).await;
     for ticket in [permit, reader] {
         a.resume(&ticket).await.unwrap().release().await.unwrap();

@@ -28,7 +28,7 @@ pub mod sqlite;
 pub use self::error::CheckError;
 #[cfg(feature = "sqlx")]
 #[cfg_attr(docsrs, doc(cfg(feature = "sqlx")))]
-pub use self::postgres::{begin, check};
+pub use self::postgres::{begin, check, exclude_writers};
 #[cfg(feature = "sqlx")]
 #[cfg_attr(docsrs, doc(cfg(feature = "sqlx")))]
 pub use super::sql::{CHECK, MIGRATION};

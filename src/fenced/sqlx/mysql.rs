@@ -8,6 +8,7 @@ use super::{
     open::{open, run_to_end},
 };
 use crate::{
+    client::guard::shared_guard::SharedGuard,
     fenced::{slow_check::warn_if_slow, sql_rules},
     types::FencingToken,
 };
@@ -127,6 +128,22 @@ pub async fn check<'c>(
     // Dropping the transaction would keep its lock until the connection is used again.
     transaction.rollback().boxed().await.ok();
     Err(error)
+}
+
+#[doc = include_str!("../exclude_writers.md")]
+pub async fn exclude_writers(
+    pool: &MySqlPool,
+    resource: &str,
+    reader: &SharedGuard,
+) -> Result<(), CheckError> {
+    // The session may have `autocommit` off, so the statement needs a transaction.
+    match begin(pool, resource, reader.token()).boxed().await {
+        Ok(transaction) => {
+            run_to_end(async move { Ok(transaction.commit().await?) }.boxed()).boxed().await
+        }
+        Err(error) if error.is_stale() => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 async fn raise_fence(

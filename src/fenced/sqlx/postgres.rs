@@ -5,6 +5,7 @@ use sqlx::{Executor, PgConnection, PgPool, Postgres, Transaction};
 
 use super::{error::CheckError, open::open};
 use crate::{
+    client::guard::shared_guard::SharedGuard,
     fenced::{
         slow_check::warn_if_slow,
         sql::{CHECK, IDLE_REMEDY, LIMIT_IDLE_TIME},
@@ -101,6 +102,25 @@ pub async fn check(
         sqlx::query(ABORT).execute(&mut **transaction).boxed().await.ok();
     }
     checked
+}
+
+#[doc = include_str!("../exclude_writers.md")]
+pub async fn exclude_writers(
+    pool: &PgPool,
+    resource: &str,
+    reader: &SharedGuard,
+) -> Result<(), CheckError> {
+    let mut connection = pool.acquire().boxed().await?;
+    let mut tries = 1_usize;
+    loop {
+        let raise = raise_fence(&mut connection, resource, reader.token());
+        match warn_if_slow(resource, IDLE_REMEDY, raise).boxed().await {
+            Err(error) if error.is_stale() => return Ok(()),
+            Err(error) if error.is_retryable() && tries < sql_rules::READER_TRIES => {}
+            result => return result,
+        }
+        tries = tries.saturating_add(1);
+    }
 }
 
 async fn raise_fence(

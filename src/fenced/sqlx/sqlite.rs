@@ -1,10 +1,11 @@
 //! Checks fencing tokens inside SQLite transactions.
 
 use futures::FutureExt;
-use sqlx::{Sqlite, SqliteConnection, Transaction};
+use sqlx::{Sqlite, SqliteConnection, SqlitePool, Transaction};
 
 use super::error::CheckError;
 use crate::{
+    client::guard::shared_guard::SharedGuard,
     fenced::{slow_check::warn_if_slow, sql_rules},
     types::FencingToken,
 };
@@ -82,6 +83,20 @@ pub async fn check<'c>(
     // Dropping the transaction would keep its lock until the connection is used again.
     transaction.rollback().boxed().await.ok();
     Err(error)
+}
+
+#[doc = include_str!("../exclude_writers.md")]
+pub async fn exclude_writers(
+    pool: &SqlitePool,
+    resource: &str,
+    reader: &SharedGuard,
+) -> Result<(), CheckError> {
+    let mut connection = pool.acquire().boxed().await?;
+    let raise = raise_fence(&mut connection, resource, reader.token());
+    match warn_if_slow(resource, IDLE_REMEDY, raise).boxed().await {
+        Err(error) if error.is_stale() => Ok(()),
+        result => result,
+    }
 }
 
 async fn raise_fence(

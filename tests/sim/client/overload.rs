@@ -403,7 +403,8 @@ async fn many_writers_on_slow_servers_finish_in_turn() {
     let locker = waiting(&connect(&cluster).await, SECS(2));
     cluster.limit_speed(0, Duration::from_micros(150));
 
-    let writers = (0..50).map(async |number| locker.write(&format!("r{number}")).await.map(drop));
+    let writers =
+        (0..50).map(async |number| locker.acquire_fenced(&format!("r{number}")).await.map(drop));
     let errors: Vec<_> = join_all(writers).await.into_iter().filter_map(Result::err).collect();
     assert_eq!(errors, []);
 }

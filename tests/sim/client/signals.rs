@@ -76,10 +76,12 @@ async fn check_only_received_locks_are_lost<G>(
 
 #[tokio::test(start_paused = true)]
 async fn only_locks_that_a_caller_has_received_are_reported_as_lost() {
-    check_only_received_locks_are_lost("other", "r#read", async |locker| locker.read("r").await)
-        .await;
+    check_only_received_locks_are_lost("other", "r#read", async |locker| {
+        locker.acquire_shared("r").await
+    })
+    .await;
     check_only_received_locks_are_lost("r#read#1", "r#write", async |locker| {
-        locker.write("r").await
+        locker.acquire_fenced("r").await
     })
     .await;
     check_only_received_locks_are_lost("r#2", "r#1", async |locker| {
@@ -95,8 +97,10 @@ async fn only_locks_that_a_caller_has_received_are_reported_as_lost() {
 #[tokio::test(start_paused = true)]
 async fn waiter_for_a_shared_lock_learns_how_to_find_a_stuck_holder() {
     let locker = connect(&new_cluster(1)).await;
-    let _guards = (locker.permit("p", 1).await.unwrap(), locker.read("r").await.unwrap());
-    for error in [locker.permit("p", 1).await.unwrap_err(), locker.write("r").await.unwrap_err()] {
+    let _guards = (locker.permit("p", 1).await.unwrap(), locker.acquire_shared("r").await.unwrap());
+    for error in
+        [locker.permit("p", 1).await.unwrap_err(), locker.acquire_fenced("r").await.unwrap_err()]
+    {
         assert!(error.to_string().contains("if a holder is stuck"), "{error}");
     }
 }

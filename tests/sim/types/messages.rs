@@ -46,11 +46,12 @@ async fn only_a_wait_that_has_timed_out_names_its_option() {
     let names_option = |error: &dyn Display| error.to_string().contains("raise wait_timeout");
     let cluster = new_cluster(1);
     let locker = connect(&cluster).await.with_options(LockOptions::new().wait_timeout(SECOND));
-    let guards = (locker.acquire("a").await, locker.permit("p", 1).await, locker.read("r").await);
+    let guards =
+        (locker.acquire("a").await, locker.permit("p", 1).await, locker.acquire_shared("r").await);
     assert!(names_option(&locker.acquire("a").await.unwrap_err()));
     assert!(names_option(&locker.acquire_all(["a", "b"]).await.unwrap_err()));
     assert!(names_option(&locker.permit("p", 1).await.unwrap_err()));
-    assert!(names_option(&locker.write("r").await.unwrap_err()));
+    assert!(names_option(&locker.acquire_fenced("r").await.unwrap_err()));
     assert!(!names_option(&locker.try_acquire("a").await.unwrap_err()));
     drop(guards);
 
@@ -89,8 +90,8 @@ async fn errors_name_the_requested_permit_or_read_write_lock() {
     let locker = Locker::builder().sim(&cluster).wait_timeout(SECOND).connect().await.unwrap();
     let guards = [
         ("a permit of \"p\"", locker.permit("p", 1).await.unwrap()),
-        ("the read lock \"r\"", locker.read("r").await.unwrap()),
-        ("the write lock \"w\"", locker.write("w").await.unwrap().into()),
+        ("the read lock \"r\"", locker.acquire_shared("r").await.unwrap()),
+        ("the write lock \"w\"", locker.acquire_fenced("w").await.unwrap().into()),
     ];
     let mut errors = vec![
         (
@@ -99,9 +100,12 @@ async fn errors_name_the_requested_permit_or_read_write_lock() {
         ),
         (
             "acquire the write lock \"r\"".to_owned(),
-            locker.write("r").await.unwrap_err().to_string(),
+            locker.acquire_fenced("r").await.unwrap_err().to_string(),
         ),
-        ("acquire the read lock \"w\"".to_owned(), locker.read("w").await.unwrap_err().to_string()),
+        (
+            "acquire the read lock \"w\"".to_owned(),
+            locker.acquire_shared("w").await.unwrap_err().to_string(),
+        ),
     ];
     cluster.freeze(0);
     for (subject, mut guard) in guards {
@@ -126,11 +130,13 @@ async fn invalid_names_are_reported_without_their_suffixes() {
         let name = "x".repeat(len);
         let too_long = |max| Some(OptionsError::ResourceTooLong { len, max }.into());
         assert_eq!(locker.permit(&name, 100).await.err(), too_long(1_020));
-        assert_eq!(locker.read(&name).await.err(), too_long(1_016));
-        assert_eq!(locker.write(&name).await.err(), too_long(1_016));
+        assert_eq!(locker.acquire_shared(&name).await.err(), too_long(1_016));
+        assert_eq!(locker.acquire_fenced(&name).await.err(), too_long(1_016));
     }
     let name = "quorumlock:fence:x";
-    for error in [locker.permit(name, 2).await.unwrap_err(), locker.read(name).await.unwrap_err()] {
+    for error in
+        [locker.permit(name, 2).await.unwrap_err(), locker.acquire_shared(name).await.unwrap_err()]
+    {
         assert!(error.to_string().contains(&format!("{name:?}")), "{error}");
     }
 }
@@ -204,7 +210,7 @@ async fn lock_that_expires_during_acquisition_names_the_limit() {
     let limited = |max_hold| locker.with_options(LockOptions::new().max_hold(max_hold));
 
     let before_the_grant = limited(MS(50)).acquire("r").await.unwrap_err();
-    let during_the_drain = limited(MS(150)).write("r").await.unwrap_err();
+    let during_the_drain = limited(MS(150)).acquire_fenced("r").await.unwrap_err();
     for error in [before_the_grant, during_the_drain] {
         let message = error.to_string();
         assert!(message.ends_with("raise max_hold") && !message.contains("TTL"), "{message}");
@@ -212,6 +218,6 @@ async fn lock_that_expires_during_acquisition_names_the_limit() {
 
     let unrenewed = LockOptions::new().ttl(MS(280)).without_renewal().max_hold(SECS(60));
     let unrenewed = locker.with_options(unrenewed);
-    let message = unrenewed.write("other").await.unwrap_err().to_string();
+    let message = unrenewed.acquire_fenced("other").await.unwrap_err().to_string();
     assert!(message.ends_with("raise the TTL and max_ttl"), "{message}");
 }

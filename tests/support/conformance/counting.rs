@@ -16,7 +16,7 @@ const MAX: &str = "test:max";
 
 fn acquire_fenced(owner: OwnerId) -> Operation {
     let (ttl_ms, idle_ms) = (ms(LONG), ms(LONGER));
-    Operation::Acquire { key: Key::new(KEY), owner, ttl_ms, idle_ms, number: 0 }
+    Operation::Acquire { key: Key::new(KEY), owner, ttl_ms, idle_ms, number: 0, is_poll: false }
 }
 
 fn raise(owner: OwnerId, token: u64) -> Operation {
@@ -76,7 +76,14 @@ pub async fn missing_counter_resumes_above_the_high_water_mark(world: &impl Worl
     world.delete(KEY);
     world.delete(FENCE);
     let key = Key::new(KEY);
-    let retry = Operation::Acquire { key, owner, ttl_ms: ms(LONG), idle_ms: ms(LONGER), number: 2 };
+    let retry = Operation::Acquire {
+        key,
+        owner,
+        ttl_ms: ms(LONG),
+        idle_ms: ms(LONGER),
+        number: 2,
+        is_poll: false,
+    };
     assert_eq!(send(&link, retry).await, counted(72));
     assert_numbers(world, [Some(72), Some(72)]);
 }

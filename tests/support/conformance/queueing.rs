@@ -28,12 +28,26 @@ pub(super) fn owners<const N: usize>() -> [OwnerId; N] {
 }
 
 pub(super) fn wait(owner: OwnerId, number: u32) -> Operation {
-    Operation::Acquire { key: Key::new(KEY), owner, ttl_ms: ms(LONG), idle_ms: 0, number }
+    Operation::Acquire {
+        key: Key::new(KEY),
+        owner,
+        ttl_ms: ms(LONG),
+        idle_ms: 0,
+        number,
+        is_poll: false,
+    }
 }
 
 fn wait_fenced(owner: OwnerId, number: u32) -> Operation {
     let idle_ms = ms(LONGER);
-    Operation::Acquire { key: Key::new(KEY), owner, ttl_ms: ms(LONG), idle_ms, number }
+    Operation::Acquire {
+        key: Key::new(KEY),
+        owner,
+        ttl_ms: ms(LONG),
+        idle_ms,
+        number,
+        is_poll: false,
+    }
 }
 
 /// Receives the next hand-off notification.

@@ -77,7 +77,7 @@ END $$;
 CREATE OR REPLACE FUNCTION quorumlock.review(p_is_existing boolean, p_min_ms bigint) RETURNS void LANGUAGE plpgsql
 SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = on SET jit = off AS $$
 DECLARE
-    revision CONSTANT int := 3;  -- Clients read this line from the catalog.
+    revision CONSTANT int := 4;  -- Clients read this line from the catalog.
     -- The column's default needs MD5 if revision 2 created the table.
     new_id CONSTANT uuid := left(encode(sha256(float8send(random()) || timestamptz_send(clock_timestamp())), 'hex'), 32)::uuid;
     t timestamptz;

@@ -1,5 +1,5 @@
 
--- Revision 3 of the quorumlock schema. Run it in one transaction, as the schema's owner. It can be repeated.
+-- Revision 4 of the quorumlock schema. Run it in one transaction, as the schema's owner. It can be repeated.
 
 -- Adds the tables of revision 2. A restore creates keys and triggers last, and must finish first.
 DO $$ BEGIN

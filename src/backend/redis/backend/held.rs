@@ -68,6 +68,18 @@ impl Lease for HeldLock {
         })
     }
 
+    fn is_reader(&self) -> bool {
+        self.watched.lease().is_reader()
+    }
+
+    fn downgrade(&self) -> Pending<'_, ()> {
+        Box::pin(async move {
+            self.watched.lease().downgrade().await;
+            self.watched.reschedule();
+            Ok(())
+        })
+    }
+
     fn release(&self) -> Pending<'_, (), ReleaseError> {
         self.start_cooldown();
         Box::pin(self.watched.lease().release())

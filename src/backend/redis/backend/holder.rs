@@ -13,6 +13,7 @@ use crate::{
             protocol::{
                 admin::{Admin, StoredLock},
                 raw_keys::is_own_value,
+                readers::{KeyOwner, owners},
                 script::digest,
             },
             quorum::Quorum,
@@ -44,37 +45,54 @@ fn as_lock(read: Result<Response, NodeFailure>, is_raw: bool) -> Result<Response
     }
 }
 
-/// The remaining TTLs of each owner's keys. A reservation is not a key of its owner.
-fn keys_by_owner(responses: &[Response]) -> BTreeMap<&str, Vec<Duration>> {
-    let mut by_value: BTreeMap<&str, Vec<Duration>> = BTreeMap::new();
+/// The keys that one owner has on the nodes.
+#[derive(Default)]
+struct Keys {
+    remaining: Vec<Duration>,
+    /// A downgrade may not have reached all nodes.
+    is_reader: bool,
+}
+
+/// Returns each owner's keys. A reservation is not a key of its owner.
+fn keys_by_owner(responses: &[Response]) -> BTreeMap<String, Keys> {
+    let mut by_value: BTreeMap<String, Keys> = BTreeMap::new();
     for (value, left) in responses.iter().flatten().filter(|(value, _)| !value.starts_with('!')) {
-        by_value.entry(value).or_default().push(*left);
+        for KeyOwner { value, remaining, is_reader } in owners(value, *left) {
+            let keys = by_value.entry(value).or_default();
+            keys.remaining.push(remaining);
+            keys.is_reader |= is_reader;
+        }
     }
     by_value
 }
 
 /// Whether no owner can have a quorum, whatever the nodes that have not replied hold.
 fn is_free(responses: &[Response], nodes: usize) -> bool {
-    let max_keys = keys_by_owner(responses).values().map(Vec::len).fold(0, usize::max);
+    let max_keys =
+        keys_by_owner(responses).values().map(|keys| keys.remaining.len()).fold(0, usize::max);
     max_keys.saturating_add(nodes.saturating_sub(responses.len())) < quorum(nodes)
 }
 
-/// Returns the owner that has the key on a quorum of `nodes`, if any.
+/// Returns the owner that has the key on a quorum of `nodes`, if any. Of several readers, that is the oldest.
 fn quorum_holder(responses: &[Response], nodes: usize) -> Option<Holder> {
-    let (value, mut left) =
-        keys_by_owner(responses).into_iter().find(|(_, left)| left.len() >= quorum(nodes))?;
+    quorum_holders(responses, nodes).next()
+}
 
-    // The lock lasts until fewer than a quorum of its keys remain.
-    left.sort_unstable_by(|a, b| b.cmp(a));
-    let remaining = left.get(quorum(nodes).saturating_sub(1)).copied()?;
+/// Returns the writer or the readers that have the key on a quorum of `nodes`.
+fn quorum_holders(responses: &[Response], nodes: usize) -> impl Iterator<Item = Holder> {
+    keys_by_owner(responses).into_iter().filter_map(move |(value, mut keys)| {
+        // The lock lasts until fewer than a quorum of its keys remain.
+        keys.remaining.sort_unstable_by(|a, b| b.cmp(a));
+        let remaining = keys.remaining.get(quorum(nodes).saturating_sub(1)).copied()?;
 
-    let identity = value.split_once('@').map_or("", |(_, identity)| identity);
-    Some(Holder {
-        owner: value.to_owned(),
-        identity: identity.to_owned(),
-        remaining,
-        waiters: None,
-        requested_ago: None,
+        Some(Holder {
+            identity: value.split_once('@').map_or("", |(_, identity)| identity).to_owned(),
+            owner: value,
+            remaining,
+            waiters: None,
+            requested_ago: None,
+            is_reader: keys.is_reader,
+        })
     })
 }
 
@@ -229,20 +247,19 @@ impl<'a> Listing<'a> {
         }
     }
 
-    /// Returns each lock's holder, or `None` while the replies leave any of them undetermined.
-    fn determine_holders(&self) -> Option<Vec<Option<Holder>>> {
-        let mut holders = Vec::new();
-        for lock in &self.locks {
-            let holder = match quorum_holder(&lock.responses, self.nodes) {
-                Some(holder) => {
-                    Some(Holder { waiters: lock.waiters, ..with_age(holder, self.quorum) })
-                }
-                None if is_free(&lock.responses, self.nodes) => lock.leftover(),
-                None => return None,
-            };
-            holders.push(holder);
+    /// Returns each lock's holders, or `None` while the replies leave any lock undetermined.
+    fn determine_holders(&self) -> Option<Vec<Vec<Holder>>> {
+        self.locks.iter().map(|lock| self.holders_of(lock)).collect()
+    }
+
+    fn holders_of(&self, lock: &LockReplies) -> Option<Vec<Holder>> {
+        let holders: Vec<_> = quorum_holders(&lock.responses, self.nodes)
+            .map(|holder| Holder { waiters: lock.waiters, ..with_age(holder, self.quorum) })
+            .collect();
+        if !holders.is_empty() {
+            return Some(holders);
         }
-        Some(holders)
+        is_free(&lock.responses, self.nodes).then(|| Vec::from_iter(lock.leftover()))
     }
 
     fn no_quorum_error(&self, started: Moment) -> AcquireError {
@@ -250,7 +267,7 @@ impl<'a> Listing<'a> {
     }
 }
 
-/// Returns the holder of each lock in `keys`, or `None` for a free lock. Each entry of `keys` has the key
+/// Returns the holders of each lock in `keys`, of which a free lock has none. Each entry of `keys` has the key
 /// of a lock and that of its queue. Fails if the nodes' replies leave any holder undetermined.
 ///
 /// A lock without a holder is reported with its *leftover*, if it has one: a lock that was detached from its
@@ -260,7 +277,7 @@ pub(crate) async fn holders(
     quorum: &Quorum,
     admins: &[Arc<dyn Admin>],
     keys: &[[Key; 2]],
-) -> Result<Vec<Option<Holder>>, AcquireError> {
+) -> Result<Vec<Vec<Holder>>, AcquireError> {
     let started = quorum.clock.now();
     let mut listing = Listing::new(quorum, admins.len(), keys.len());
     let mut reads = FuturesUnordered::new();

@@ -56,22 +56,24 @@ pub(crate) trait Admin: Send + Sync {
     ) -> BoxStream<'a, Result<Page, NodeFailure>>;
 
     /// Deletes a key, unless it differs from the `expected` value or digest. Returns whether it was deleted.
-    /// If so, tries to wake the first waiter in `queue`.
     fn delete<'a>(
         &'a self,
         key: &'a Key,
         expected: Option<&'a str>,
-        queue: Option<&'a Key>,
     ) -> Pending<'a, bool, NodeFailure>;
 
     /// Replaces the `expected` value of a lock with `revoked`, and keeps its TTL. Returns whether the
-    /// lock now has that value.
+    /// lock now has that value. If the owner of `expected` is a reader, only its entry is replaced, or
+    /// removed if `revoked` is empty.
     fn revoke<'a>(
         &'a self,
         key: &'a Key,
         expected: &'a str,
         revoked: &'a str,
     ) -> Pending<'a, bool, NodeFailure>;
+
+    /// Tries to make the first waiter in `queue` repeat its request.
+    fn wake<'a>(&'a self, queue: &'a Key) -> BoxFuture<'a, ()>;
 
     fn diagnose<'a>(&'a self, keys: &'a FleetKeys) -> BoxFuture<'a, Diagnosis>;
 

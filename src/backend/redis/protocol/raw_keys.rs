@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use fred::util::redis_keyslot;
 
-use super::marker::FleetKeys;
+use super::{marker::FleetKeys, readers::CLOSED};
 use crate::{
     backend::interface::RecordKind,
     types::{DETACHED, OptionsError, OwnerId, REVOKED, RawKeyError, Resource, identity},
@@ -55,7 +55,8 @@ fn is_in_other_slot(name: &str, prefix: &str) -> bool {
         && redis_keyslot(name.as_bytes()) != redis_keyslot(prefix.as_bytes())
 }
 
-/// Whether a raw key is a lock or reservation of this library: `[!]<owner ID>@<identity>` with a TTL.
+/// Whether a raw key is a lock or reservation of this library: `[!]<owner ID>[+]@<identity>` with a TTL,
+/// or a list of readers that begins like that.
 ///
 /// A bare owner ID does not qualify. Format 1 has no raw keys, and redis-py's values have the same format.
 pub(crate) fn is_own_value(value: &str, remaining: Duration) -> bool {
@@ -63,8 +64,14 @@ pub(crate) fn is_own_value(value: &str, remaining: Duration) -> bool {
         return false;
     }
 
-    let lock_value = value.strip_prefix('!').unwrap_or(value);
-    let Some((owner, name)) = lock_value.split_once('@') else { return false };
+    if value == CLOSED {
+        return true;
+    }
+
+    let first_reader = value.split_once('\t').and_then(|(entry, _)| entry.rsplit_once(' '));
+    let first_value = first_reader.map_or(value, |(value, _deadline)| value);
+    let Some((owner, name)) = first_value.trim_prefix('!').split_once('@') else { return false };
+    let owner = owner.trim_suffix('+');
     let is_owner_id = OwnerId::parse(owner).is_some_and(|id| id.text().as_str() == owner);
     let is_identity = identity::check(name).is_ok() || name == DETACHED || name == REVOKED;
     is_owner_id && is_identity

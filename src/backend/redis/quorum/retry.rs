@@ -153,14 +153,15 @@ impl RetrySchedule {
     }
 
     /// Whether the votes stay split although no node has queued this waiter. Without the ACL
-    /// permissions for queues, an offer only extends the vote.
+    /// permissions for queues, an offer only extends the vote. So does every offer of a reader.
     pub(super) fn is_deadlocked(&self, votes: &VoteCollector) -> bool {
         let is_open = |outcome: &NodeOutcome| {
             matches!(outcome, NodeOutcome::Pending | NodeOutcome::Answered(Answer::Queued { .. }))
         };
+        let are_offers_in_vain = votes.lease.key().is_reader() || !votes.outcomes().any(is_open);
         self.offers >= MAX_BLIND_OFFERS
             && votes.outcomes().any(NodeOutcome::is_done)
-            && !votes.outcomes().any(is_open)
+            && are_offers_in_vain
     }
 
     /// Records that a retry is being sent.

@@ -40,6 +40,8 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IfHeld {
     Refuse,
+    /// Refuse the request, which its caller will repeat.
+    Poll,
     /// Queue the request for a hand-off.
     Queue,
 }
@@ -108,6 +110,7 @@ impl LeaseState {
             idle_ms: self.idle_ms(params),
             // A node only queues requests that have a sequence number.
             number: if waits { number } else { 0 },
+            is_poll: if_held == IfHeld::Poll,
         };
         Some(Request { operation, stamp, vote: None })
     }
@@ -291,6 +294,11 @@ impl LeaseState {
             self.valid_until = self.valid_until.max(backed_until);
             debug_assert!(self.valid_until <= self.hold_until, "invariant 2: max_hold ends it");
         }
+    }
+
+    /// Makes all later requests those of a reader. A node converts its key when it receives one.
+    pub(crate) fn downgrade(&mut self) {
+        self.key = self.key.for_reader();
     }
 
     /// Ends a held lease as lost.

@@ -253,7 +253,6 @@ impl Admin for RedisNode {
         &'a self,
         key: &'a Key,
         expected: Option<&'a str>,
-        queue: Option<&'a Key>,
     ) -> Pending<'a, bool, NodeFailure> {
         Box::pin(async move {
             let connection = self.recent.get();
@@ -273,15 +272,17 @@ impl Admin for RedisNode {
             } else {
                 commands.send("DEL", &[key.as_str()]).await?
             };
-            if deleted.as_i64() != Some(1) {
-                return Ok(false);
-            }
+            Ok(deleted.as_i64() == Some(1))
+        })
+    }
 
-            if let Some(queue) = queue {
-                // After a failure, the waiter finds the lock free at its next poll.
+    fn wake<'a>(&'a self, queue: &'a Key) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let connection = self.recent.get();
+            // After a failure, the waiter finds the lock free at its next poll.
+            if let Ok(commands) = self.open_shared(&connection).await {
                 commands.eval(WAKE, queue, &[]).await.ok();
             }
-            Ok(true)
         })
     }
 

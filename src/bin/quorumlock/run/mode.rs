@@ -69,8 +69,8 @@ async fn acquire_once(
     Ok(match mode {
         Mode::Exclusive => with_token(locker.acquire_fenced(name).await?),
         Mode::Permits(permits) => (locker.permit(name, permits).await?, None),
-        Mode::Read => (locker.read(name).await?, None),
-        Mode::Write => with_token(locker.write(name).await?),
+        Mode::Read => (locker.acquire_shared(name).await?, None),
+        Mode::Write => with_token(locker.acquire_fenced(name).await?),
     })
 }
 

@@ -174,7 +174,7 @@ impl Locker {
             Some(run) if run.outcome == JobOutcome::Running => run,
             last_run => return Ok(Some((history, last_run))),
         };
-        let holder = self.holder(name).await?;
+        let holder = self.writer(name).await?;
         if holder.map(|holder| holder.identity) == run.host {
             return Ok(Some((history, Some(run))));
         }

@@ -128,7 +128,7 @@ pub(super) async fn downgrade(client: &Client) {
     let name = client.plan().lock(Recipe::Downgrade);
     let call = Call::Acquire(Recipe::Downgrade);
     let since = client.now();
-    let Ok(writer) = client.call(call, client.waiter().write(&name)).await else { return };
+    let Ok(writer) = client.call(call, client.waiter().acquire_fenced(&name)).await else { return };
     let token = Some(writer.token().get());
     Hold::new(client, &writer, (&name, Mode::Exclusive), token, since)
         .keep(client.hold_time())

@@ -249,7 +249,14 @@ impl TestOperation {
         match self {
             Self::Acquire { key: name, owner, ttl_ms, idle_ms, number } => {
                 let owner = owners[owner];
-                Operation::Acquire { key: key(name), owner, ttl_ms, idle_ms, number }
+                Operation::Acquire {
+                    key: key(name),
+                    owner,
+                    ttl_ms,
+                    idle_ms,
+                    number,
+                    is_poll: false,
+                }
             }
             Self::Extend { key: name, owner, ttl_ms } => {
                 Operation::Extend { key: key(name), owner: owners[owner], ttl_ms }

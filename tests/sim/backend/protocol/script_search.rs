@@ -75,6 +75,7 @@ impl Owner {
             ttl_ms: TTL_MS,
             idle_ms: 0,
             number,
+            is_poll: false,
         }
     }
 }

@@ -48,8 +48,8 @@ async fn single_lock_exceeds_its_wait_by_at_most_three_node_timeouts() {
 async fn recipes_exceed_their_wait_by_at_most_six_node_timeouts() {
     let limit = WAIT + NODE_TIMEOUT * 6;
     assert_ends_within(limit, async |locker| drop(locker.permit("r", 2).await)).await;
-    assert_ends_within(limit, async |locker| drop(locker.read("r").await)).await;
-    assert_ends_within(limit, async |locker| drop(locker.write("r").await)).await;
+    assert_ends_within(limit, async |locker| drop(locker.acquire_shared("r").await)).await;
+    assert_ends_within(limit, async |locker| drop(locker.acquire_fenced("r").await)).await;
     // The acquisition and the resumption each have a wait timeout.
     assert_ends_within(WAIT + limit, async |locker| {
         let Ok(guard) = locker.acquire("r").await else { return };

@@ -27,7 +27,7 @@ async fn first_attempt_waits_for_the_quarantine_of_new_servers() {
                 0 => drop(locker.try_acquire("r").await.unwrap()),
                 1 => drop(locker.try_permit("r", 2).await.unwrap()),
                 2 => drop(locker.acquire_all(["r", "s"]).await.unwrap()),
-                3 => drop(locker.read("r").await.unwrap()),
+                3 => drop(locker.acquire_shared("r").await.unwrap()),
                 _ => assert_eq!(once.await, Ok(Once::Ran(()))),
             }
         }

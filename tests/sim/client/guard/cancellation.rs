@@ -169,8 +169,8 @@ async fn end_of_any_guard_cancels_only_the_cancellation_token() {
                 locker.acquire(ending).await.unwrap(),
                 locker.acquire_fenced(&format!("fenced {ending}")).await.unwrap().into(),
                 locker.permit(ending, 2).await.unwrap(),
-                locker.read(&format!("read {ending}")).await.unwrap(),
-                locker.write(ending).await.unwrap().into(),
+                locker.acquire_shared(&format!("read {ending}")).await.unwrap(),
+                locker.acquire_fenced(ending).await.unwrap().into(),
             ];
             for guard in guards {
                 let (tokens, name) = (Tokens::default(), guard.resource().to_owned());

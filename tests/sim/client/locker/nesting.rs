@@ -76,14 +76,14 @@ async fn nested_schedule_fails_at_its_first_run() {
 #[tokio::test(start_paused = true)]
 async fn read_write_lock_is_neither_upgraded_nor_reentered() {
     for locker in backends().await {
-        let reader = locker.read("x").await.unwrap();
-        reader.run(assert_nested(locker.write("x"))).await.unwrap();
-        reader.run(locker.read("x")).await.unwrap().unwrap().release().await.unwrap();
+        let reader = locker.acquire_shared("x").await.unwrap();
+        reader.run(assert_nested(locker.acquire_fenced("x"))).await.unwrap();
+        reader.run(locker.acquire_shared("x")).await.unwrap().unwrap().release().await.unwrap();
         reader.release().await.unwrap();
 
-        let writer = locker.write("x").await.unwrap();
-        writer.run(assert_nested(locker.write("x"))).await.unwrap();
-        writer.run(assert_nested(locker.read("x"))).await.unwrap();
+        let writer = locker.acquire_fenced("x").await.unwrap();
+        writer.run(assert_nested(locker.acquire_fenced("x"))).await.unwrap();
+        writer.run(assert_nested(locker.acquire_shared("x"))).await.unwrap();
     }
 }
 
@@ -152,13 +152,14 @@ async fn timeout_names_the_holder() {
         };
         let holder = connect("pod-7").await;
         let waiter = connect("pod-8").await;
-        let _guards = (holder.acquire("x").await.unwrap(), holder.write("y").await.unwrap());
+        let _guards =
+            (holder.acquire("x").await.unwrap(), holder.acquire_fenced("y").await.unwrap());
 
         let errors = [
             waiter.acquire("x").await.unwrap_err(),
             waiter.acquire_all(["a", "x"]).await.unwrap_err(),
-            waiter.write("y").await.unwrap_err(),
-            waiter.read("y").await.unwrap_err(),
+            waiter.acquire_fenced("y").await.unwrap_err(),
+            waiter.acquire_shared("y").await.unwrap_err(),
         ];
         for error in errors {
             assert!(error.is_retryable() && error.to_string().contains("held by pod-7"), "{error}");

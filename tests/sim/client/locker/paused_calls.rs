@@ -50,14 +50,14 @@ fn assert_valid(guard: &LockGuard) {
 
 #[tokio::test(start_paused = true)]
 async fn paused_reader_starts_over() {
-    with_each_pause(async |locker| assert_valid(&locker.read("r").await.unwrap())).await;
+    with_each_pause(async |locker| assert_valid(&locker.acquire_shared("r").await.unwrap())).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn paused_reader_fails_after_its_timeout() {
     let results = with_each_pause(async |locker| {
         let hasty = locker.with_options(LockOptions::new().wait_timeout(MS(1_000)));
-        hasty.read("r").await.map(|guard| assert_valid(&guard))
+        hasty.acquire_shared("r").await.map(|guard| assert_valid(&guard))
     })
     .await;
     let last = results.last().unwrap();
@@ -67,7 +67,7 @@ async fn paused_reader_fails_after_its_timeout() {
 #[tokio::test(start_paused = true)]
 async fn other_paused_acquisitions_return_valid_guards() {
     with_each_pause(async |locker| assert_valid(&locker.acquire_fenced("r").await.unwrap())).await;
-    with_each_pause(async |locker| assert_valid(&locker.write("r").await.unwrap())).await;
+    with_each_pause(async |locker| assert_valid(&locker.acquire_fenced("r").await.unwrap())).await;
     with_each_pause(async |locker| assert_valid(&locker.permit("r", 2).await.unwrap())).await;
     with_each_pause(async |locker| {
         locker.acquire_all(["a", "b"]).await.unwrap().guards().iter().for_each(assert_valid);

@@ -213,9 +213,9 @@ async fn shutdown_from_inside_the_work_releases_at_once() {
 #[tokio::test(start_paused = true)]
 async fn waiting_for_readers_or_permits_is_not_work() {
     let (_cluster, locker, other) = two_clients(1).await;
-    let _reader = other.read("rw").await.unwrap();
+    let _reader = other.acquire_shared("rw").await.unwrap();
     let _permit = other.permit("pool", 2).await.unwrap();
-    let mut waiting = Box::pin(join(locker.write("rw"), locker.permits("pool", 2, 2)));
+    let mut waiting = Box::pin(join(locker.acquire_fenced("rw"), locker.permits("pool", 2, 2)));
     timeout(SECS(1), &mut waiting).await.unwrap_err();
     assert_eq!(locker.shutdown().await.cancelled, [""; 0]);
 }

@@ -13,8 +13,8 @@ use crate::{
 #[tokio::test(start_paused = true)]
 async fn queued_writer_waits_for_the_downgraded_guard() {
     let (_cluster, a, b) = two_clients(3).await;
-    let writer = a.write("rw").await.unwrap();
-    let mut queued = pin!(b.write("rw"));
+    let writer = a.acquire_fenced("rw").await.unwrap();
+    let mut queued = pin!(b.acquire_fenced("rw"));
     timeout(SECOND, &mut queued).await.unwrap_err();
 
     let (reader, entered) =
@@ -25,39 +25,22 @@ async fn queued_writer_waits_for_the_downgraded_guard() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn refused_downgrade_returns_the_guard() {
-    let (cluster, a, b) = two_clients(1).await;
-    let error = a.downgrade(a.acquire_fenced("rw#write").await.unwrap()).await.unwrap_err();
-    assert_eq!(error.cause, DowngradeFailure::NotAWriter);
-    error.guard.release().await.unwrap();
-
-    let error = b.downgrade(a.write("rw").await.unwrap()).await.unwrap_err();
-    assert_eq!(error.cause, DowngradeFailure::OtherClient);
-
-    cluster.freeze(0);
-    let impatient = a.with_options(LockOptions::new().wait_timeout(SECOND));
-    let error = impatient.downgrade(error.guard).await.unwrap_err();
-    assert!(matches!(error.cause, DowngradeFailure::Acquire(_)), "{error}");
-    cluster.thaw(0);
-    drop(a.downgrade(error.guard).await.unwrap());
-}
-
-#[tokio::test(start_paused = true)]
 async fn lost_writer_cannot_become_a_reader() {
     let (_cluster, a, b) = two_clients(1).await;
-    let writer = a.with_options(LockOptions::new().without_renewal()).write("rw").await.unwrap();
+    let writer =
+        a.with_options(LockOptions::new().without_renewal()).acquire_fenced("rw").await.unwrap();
     sleep(DEFAULT_TTL).await;
-    let _next = b.write("rw").await.unwrap();
+    let _next = b.acquire_fenced("rw").await.unwrap();
     assert_eq!(a.downgrade(writer).await.unwrap_err().cause, DowngradeFailure::Lost);
 }
 
 #[tokio::test(start_paused = true)]
 async fn freed_writer_cannot_become_a_reader() {
     for locker in backends().await {
-        let writer = locker.write("rw").await.unwrap();
-        let holder = locker.holder("rw#write").await.unwrap().unwrap();
-        locker.force_release("rw#write", &holder).await.unwrap();
-        let _next = locker.write("rw").await.unwrap();
+        let writer = locker.acquire_fenced("rw").await.unwrap();
+        let holder = locker.holder("rw").await.unwrap().unwrap();
+        locker.force_release("rw", &holder).await.unwrap();
+        let _next = locker.acquire_fenced("rw").await.unwrap();
         assert_eq!(locker.downgrade(writer).await.unwrap_err().cause, DowngradeFailure::Lost);
     }
 }

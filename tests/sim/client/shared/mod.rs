@@ -1,9 +1,9 @@
-//! Semaphores, read/write locks and sets of locks.
+//! Semaphores, readers and sets of locks.
 
 mod mixed_load;
 mod multi;
 mod run_all;
-mod read_write;
+mod readers;
 mod semaphore;
 mod semaphore_load;
 mod permits;

@@ -46,23 +46,38 @@ end
 
 -- 3. Pass each remaining lock to the operation's function. The request's `marker` is false if it cannot be read.
 if answered < count then
+  local AFTER_OWNER_ID = 33
+  local READER_MARK = 43
+
+  -- include queue.lua
+
+  -- Plain locks need none of these functions, so they are only defined on demand.
+  local defined_readers
+  local function reader_functions()
+    if not defined_readers then
+      -- include readers.lua
+      defined_readers = {
+        view = reader_view, renew = renew_reader, leave = leave_readers, admit = admit_readers, join = join_readers,
+        close = close_readers,
+      }
+    end
+    return defined_readers
+  end
+
   local run
   if operation == 'extend' then
     -- include extend.lua
     run = extend
+  elseif operation == 'acquire' then
+    -- include acquire.lua
+    run = acquire
+  elseif operation == 'release' then
+    -- include release.lua
+    run = release
   else
-    -- include queue.lua
-    if operation == 'acquire' then
-      -- include acquire.lua
-      run = acquire
-    elseif operation == 'release' then
-      -- include release.lua
-      run = release
-    else
-      -- include repair.lua
-      -- include tickets.lua
-      run = ({raise = raise, refill = refill, detach = detach, resume = resume, undo = undo})[operation]
-    end
+    -- include repair.lua
+    -- include tickets.lua
+    run = ({raise = raise, refill = refill, detach = detach, resume = resume, undo = undo})[operation]
   end
   if mirror and (operation == 'acquire' or operation == 'release') then
     -- include mirror_queue.lua
@@ -73,9 +88,19 @@ if answered < count then
       local request = {
         lock = KEYS[i], counter_key = KEYS[i + count], queue = KEYS[i + 2 * count], value = ARGV[i],
         marker = is_readable and marker, is_expected = is_expected, set = sets and sets[i],
+        is_reader = string.byte(ARGV[i], AFTER_OWNER_ID) == READER_MARK,
       }
       local has_reply, reply = pcall(run, request, a, operation == 'raise' and ARGV[i + count] or b, c)
       replies[i] = has_reply and reply or failure(reply)
+
+      -- pcall: the request has had its effect, and the waiting readers also poll.
+      if request.may_admit_readers and is_expected then
+        pcall(reader_functions().admit, request)
+      end
+      if request.is_shared then
+        shared = shared or {}
+        shared[i] = true
+      end
     end
   end
 end
@@ -106,9 +131,10 @@ if operation == 'acquire' and idle ~= '0' then
       local has_token, result = pcall(issue_tokens, {KEYS[i + count]}, true, idle, marker)
       replies[i] = has_token and TOKEN_PREFIX .. result[1] .. ' ' or failure(result)
 
-      -- Redis does not roll back after an error. A key that existed before stays, because its owner may hold the lock.
+      -- Redis does not roll back after an error. A key that existed before or is shared stays: it may be held.
       local set = sets and sets[i]
-      if not has_token and (set == nil or (set and set.ok)) then
+      local is_new_key = set == nil or (set and set.ok)
+      if not has_token and is_new_key and not (shared and shared[i]) then
         redis.call('DEL', KEYS[i])
       end
     end

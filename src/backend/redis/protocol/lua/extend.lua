@@ -10,7 +10,10 @@ local function extend(request, ttl)
   local DETACHED = '@detached lock'
 
   local lock, value = request.lock, request.value
-  local holder = redis.call('GET', lock)
+  local holder, readers = redis.call('GET', lock), nil
+  if request.is_reader then
+    holder, readers = reader_functions().view(request, holder)
+  end
   -- A snapshot can contain the detached lock that this owner has resumed.
   if not holder or (holder ~= value and string.sub(holder, AFTER_OWNER_ID) == DETACHED) then
     local has_changed = ARGV[2] ~= '-' and request.marker and not request.is_expected
@@ -21,7 +24,9 @@ local function extend(request, ttl)
   if holder ~= value then
     return string.format(TAKEN_FORMAT, left)
   end
-  if left >= 0 and left < tonumber(ttl) then
+  if readers then
+    reader_functions().renew(request, readers, ttl)
+  elseif left >= 0 and left < tonumber(ttl) then
     redis.call('PEXPIRE', lock, ttl)
   end
   return DONE

@@ -14,7 +14,8 @@ local updates, released = {}, {}
 local sweeps = 0
 for i = 3, last do
   local lock, value = KEYS[i], ARGV[i]
-  local has_succeeded = replies[i] == DONE or string.sub(replies[i], 1, 1) == SUCCESS_CODE
+  local is_shared = shared and shared[i]
+  local has_succeeded = not is_shared and (replies[i] == DONE or string.sub(replies[i], 1, 1) == SUCCESS_CODE)
   if has_succeeded and deletes then
     released[#released + 1] = fields[i]
   elseif has_succeeded and operation ~= 'release' and operation ~= 'raise' then

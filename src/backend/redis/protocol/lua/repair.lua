@@ -1,6 +1,6 @@
 -- Brings a node up to date with a lock that others granted. It follows queue.lua, and only defines functions.
 
--- Sets the counter, and first raises the max, which readers substitute for a missing counter.
+-- Sets the counter, and first raises the max, which replaces a missing counter.
 local function write_counter(counter_key, number, max, idle)
   local text = string.format('%.0f', number)
   if number > max then
@@ -11,6 +11,7 @@ end
 
 -- Raises the counter to a token that another node granted, so that this node confirms it.
 -- Returns '1 0': raised; '0 0': the owner does not hold the lock, or this node has granted a larger token.
+-- Other readers take tokens while a reader holds the lock, so a larger counter confirms a reader's.
 local function raise(request, idle, token)
   local MISSING = '0 0 '
   local DONE = '1 0 '
@@ -18,10 +19,14 @@ local function raise(request, idle, token)
   local lock, counter_key, value = request.lock, request.counter_key, request.value
   local max = read_number(KEYS[2]) or 0
   local counter = read_number(counter_key) or max
-  if redis.call('GET', lock) ~= value or counter > tonumber(token) then
+  local holder = redis.call('GET', lock)
+  if request.is_reader then
+    holder = reader_functions().view(request, holder)
+  end
+  if holder ~= value or (counter > tonumber(token) and not request.is_reader) then
     return MISSING
   end
-  write_counter(counter_key, tonumber(token), max, idle)
+  write_counter(counter_key, math.max(counter, tonumber(token)), max, idle)
   return DONE
 end
 
@@ -44,7 +49,10 @@ local function refill(request, ttl, idle, token)
     counter = read_number(counter_key) or max
   end
 
-  local holder = redis.pcall('GET', lock)
+  local holder, readers = redis.pcall('GET', lock), nil
+  if request.is_reader then
+    holder, readers = reader_functions().view(request, holder)
+  end
   local reservation = '!' .. value
   if redis.call('EXISTS', queue) == 1 then
     redis.pcall('ZREMRANGEBYLEX', queue, '[' .. reservation, '(' .. reservation .. '~')
@@ -63,14 +71,18 @@ local function refill(request, ttl, idle, token)
     return string.format(TAKEN_FORMAT, redis.call('PTTL', lock))
   end
 
-  if not holder then
+  if readers then
+    reader_functions().renew(request, readers, ttl)
+  elseif not holder then
     -- After a first write, a server whose memory is full accepts the next.
     redis.call('DEL', lock)
   end
   if counter then
     write_counter(counter_key, math.max(counter, tonumber(token)), max, idle)
   end
-  if holder then
+  if readers then
+    return DONE
+  elseif holder then
     local left = redis.call('PTTL', lock)
     if left >= 0 and left < tonumber(ttl) then
       redis.call('PEXPIRE', lock, ttl)

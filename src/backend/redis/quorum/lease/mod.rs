@@ -402,6 +402,17 @@ impl Lease {
         }
     }
 
+    pub(crate) fn is_reader(&self) -> bool {
+        self.state().lease().key().is_reader()
+    }
+
+    /// Makes the holder a reader, and lets the waiting readers in. A renewal converts any node that this misses.
+    pub(crate) async fn downgrade(&self) {
+        self.state().claim.lease_mut().downgrade();
+        self.extend(*self.params).await.ok();
+        self.state().claim.admit_readers();
+    }
+
     /// Sends an extension to all nodes if the lease is valid. Returns its round and start time.
     fn start_extension(&self, params: &LockParams, slot: Option<Slot>) -> Option<(Round, Moment)> {
         let mut state = self.state();

@@ -5,7 +5,14 @@ fn waiting(id: &str) -> MarkerId {
 }
 
 fn acquire(ttl_ms: u64) -> Operation {
-    Operation::Acquire { key: Key::new("k"), owner: OWNER, ttl_ms, idle_ms: 0, number: 0 }
+    Operation::Acquire {
+        key: Key::new("k"),
+        owner: OWNER,
+        ttl_ms,
+        idle_ms: 0,
+        number: 0,
+        is_poll: false,
+    }
 }
 
 fn extend(ttl_ms: u64) -> Operation {

@@ -3,9 +3,10 @@
 //! 1. [`router`] chooses the link for a call, and follows a Cluster's redirections.
 //! 2. [`link`] sends the call, and [`health`] decides whether its connection can serve another one.
 //!
-//! A call is sent again only after a [`Reply::Refused`](crate::fenced::redis::call::Reply), which
+//! A call is sent again only after a [`Reply::Refused`](call::Reply), which
 //! proves that it did not run.
 
+pub(crate) mod call;
 mod health;
 mod link;
 mod router;
@@ -22,15 +23,14 @@ use fred::{
 };
 use futures::{FutureExt, future::BoxFuture};
 
-use self::router::Router;
+use self::{
+    call::{Call, Evaluate},
+    router::Router,
+};
 use super::{ConnectOptions, Endpoint, RedisNode};
 #[cfg(feature = "rustls")]
 use crate::types::tls::TlsOptions;
 use crate::{
-    fenced::redis::{
-        FenceClient,
-        call::{Call, Evaluate},
-    },
     runtime::is_in_runtime,
     types::{
         ConfigError, Credentials,
@@ -203,8 +203,6 @@ fn only_redis_url(text: &str) -> Result<String, ConfigError> {
     }
     Ok(url)
 }
-
-impl FenceClient for FenceConnection {}
 
 impl Evaluate for FenceConnection {
     fn evaluate<'a>(&'a self, call: &'a Call<'a>) -> BoxFuture<'a, Result<Value, Error>> {

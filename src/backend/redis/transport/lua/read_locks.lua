@@ -42,7 +42,8 @@ local function describe(lock, queue)
   if type(value) ~= 'string' then
     return line
   end
-  local is_text = #value <= 256 and (string.find(value, '^!?%x+@[^\n]*$') or not string.find(value, '[^ -~]'))
+  local is_text = #value <= 256 and (string.find(value, '^!?%x+%+?@[^\n]*$') or not string.find(value, '[^ -~]'))
+    or string.find(value, '^%x+%+@[^\n]*\t%d*$')
   return line .. ' ' .. (is_text and value or redis.sha1hex(value))
 end
 

@@ -8,7 +8,6 @@ use fred::{
 };
 use futures::{FutureExt, future::BoxFuture};
 
-use super::FencedScript;
 use crate::types::ErrorCode;
 
 /// Runs a call on the server that stores its keys.
@@ -18,11 +17,12 @@ pub trait Evaluate: Sync {
 
 #[derive(Debug)]
 pub struct Call<'a> {
-    pub(super) script: &'a FencedScript,
+    pub(crate) script: &'a str,
+    pub(crate) digest: &'a str,
     /// The Cluster slot of the keys.
     pub(crate) slot: u16,
     /// The number of keys, the keys, and the script's arguments.
-    pub(super) args: Vec<Value>,
+    pub(crate) args: Vec<Value>,
 }
 
 pub(crate) enum Reply {
@@ -38,11 +38,11 @@ impl Call<'_> {
     /// Sends the script's digest, and its text only if the server has not cached it. Fails if no
     /// reply arrives.
     pub(crate) async fn send(&self, client: &impl ClientLike) -> Result<Reply, Error> {
-        match self.send_as(client, "EVALSHA", self.script.digest()).await? {
+        match self.send_as(client, "EVALSHA", self.digest).await? {
             Reply::Refused(error)
                 if ErrorCode::of(error.details()) == Some(ErrorCode::NoScript) =>
             {
-                self.send_as(client, "EVAL", self.script.text()).await
+                self.send_as(client, "EVAL", self.script).await
             }
             reply @ (Reply::Value(_) | Reply::Failed(_) | Reply::Refused(_)) => Ok(reply),
         }

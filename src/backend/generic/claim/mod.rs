@@ -18,17 +18,20 @@
 //! entry, so that no sweep makes room for the insertion. An insertion that arrives after a crashed
 //! holder's entry was swept blocks the lock for one TTL.
 
+mod reader;
+
 use std::{mem, sync::atomic::Ordering, time::Duration};
 
 use super::{
     calls::{TRIES, Timed, too_many_conflicts},
     holder,
     queue::{self, Queue, unheld},
+    readers::Readers,
 };
 use crate::{
     backend::store::{Entry, Stored, key::join_key, lock_name},
     runtime::Moment,
-    types::{NodeFailure, OwnerId, millis},
+    types::{Key, NodeFailure, OwnerId, millis},
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +62,8 @@ pub(super) struct Claim {
     pub(super) key: String,
     pub(super) queue_key: String,
     pub(super) owner: OwnerId,
+    pub(super) is_reader: bool,
+    pub(super) queue_id: String,
     /// Whether the wait queue may contain this claim.
     pub(super) is_queued: bool,
     /// Whether the claim may have requested that another waiter adds it to the queue.
@@ -72,14 +77,20 @@ pub(super) struct Claim {
     /// The store keeps the entry at least until then.
     promised: Moment,
     retries: u32,
+    /// The stamp of the reader's latest write.
+    stamp: u64,
+    /// Whether the entry at the stake's version is known to have no other reader.
+    is_alone: bool,
 }
 
 impl Claim {
-    pub(super) fn new(key: String, queue_key: String, owner: OwnerId) -> Self {
+    pub(super) fn new(key: String, queue_key: String, owner: OwnerId, is_reader: bool) -> Self {
         Self {
             key,
             queue_key,
             owner,
+            is_reader,
+            queue_id: if is_reader { queue::reader_id(owner) } else { queue::writer_id(owner) },
             is_queued: false,
             has_request: false,
             phase: Phase::Initial,
@@ -88,6 +99,8 @@ impl Claim {
             successor: None,
             promised: Moment::default(),
             retries: 0,
+            stamp: 0,
+            is_alone: false,
         }
     }
 
@@ -101,20 +114,29 @@ impl Claim {
     }
 
     pub(super) fn owns(&self, lock: &Stored) -> bool {
+        if let Some(mut readers) = Readers::of(lock) {
+            return readers.remove(self.owner).is_some();
+        }
         let Some(owner) = holder::owner_of(lock) else { return false };
         owner == self.owner || Some(owner) == self.successor
     }
 
-    /// Takes the lock at the `expected` version. Returns `None` on a conflict.
+    /// Takes the lock or joins its readers, provided that its entry is still `lock`. Returns `None` on a conflict.
     pub(super) async fn take(
         &mut self,
         store: &Timed,
-        expected: Option<u64>,
+        lock: Option<&Stored>,
         identity: &str,
         ttl: Duration,
     ) -> Result<Option<Written>, NodeFailure> {
         let holder = holder::format(identity, self.owner, self.retries);
-        let written = self.write(store, expected, holder, ttl).await;
+        let entry = if self.is_reader {
+            self.joined_entry(store, lock, holder, ttl)
+        } else {
+            Some(Entry::new(Some(holder), ttl, ""))
+        };
+        let Some(entry) = entry else { return Ok(None) };
+        let written = self.write(store, lock.map(|lock| lock.version), entry).await;
 
         // Once a write may have applied, the next one needs a new holder.
         if self.stake != Stake::None {
@@ -133,6 +155,10 @@ impl Claim {
         ttl: Duration,
     ) -> Result<Option<Written>, NodeFailure> {
         let Some(holder) = self.holder.clone() else { return Ok(None) };
+        if self.is_reader {
+            let key = Key::new(&self.key);
+            return store.calls.in_reader_turn(key, Box::pin(self.renew_reader(store, ttl))).await;
+        }
 
         // Invariant 3: an earlier extension may outlast this TTL.
         let promised = self.promised.since(store.calls.clock.now());
@@ -167,19 +193,24 @@ impl Claim {
         self.stake = Stake::None;
 
         self.withdraw_request(store).await?;
+        self.leave_queue(store).await?;
+        Ok(was_freed)
+    }
+
+    async fn leave_queue(&mut self, store: &Timed) -> Result<(), NodeFailure> {
         if self.is_queued {
             let queue = Queue::read(store, &self.queue_key).await?;
-            queue.remove(store, &self.queue_key, &[&queue::id_of(self.owner)]).await?;
+            queue.remove(store, &self.queue_key, &[&self.queue_id]).await?;
             self.is_queued = false;
         }
-        Ok(was_freed)
+        Ok(())
     }
 
     pub(super) async fn withdraw_request(&mut self, store: &Timed) -> Result<(), NodeFailure> {
         if self.has_request {
             let key = join_key(&self.queue_key);
             let requests = Queue::read(store, &key).await?;
-            requests.remove(store, &key, &[&queue::id_of(self.owner)]).await?;
+            requests.remove(store, &key, &[&self.queue_id]).await?;
             self.has_request = false;
         }
         Ok(())
@@ -191,13 +222,20 @@ impl Claim {
     /// Returns `false` if there was nothing to release.
     async fn free(&mut self, store: &Timed, undo: Option<&Entry>) -> Result<bool, NodeFailure> {
         let Stake::At(mut expected) = self.stake else { return Ok(false) };
+        if self.is_reader {
+            let key = Key::new(&self.key);
+            return store
+                .calls
+                .in_reader_turn(key, Box::pin(self.free_reader(store, expected)))
+                .await;
+        }
         let is_repeated = self.phase == Phase::Releasing;
         self.phase = Phase::Releasing;
 
         // If an earlier release has failed, `expected` may be outdated. Only a read corrects it, and
         // a write that times out returns before that read. So the first try is spent on a read.
         if is_repeated {
-            match self.remaining_stake(store.get(&self.key).await?, expected) {
+            match self.remaining_stake(store.get(&self.key).await?.as_ref(), expected) {
                 Stake::At(version) => expected = version,
                 Stake::None => return Ok(false),
             }
@@ -215,7 +253,7 @@ impl Claim {
 
             // The write conflicted. Read the lock to find out which version, if any, must still be
             // overwritten.
-            match self.remaining_stake(store.get(&self.key).await?, expected) {
+            match self.remaining_stake(store.get(&self.key).await?.as_ref(), expected) {
                 Stake::At(version) => expected = version,
                 Stake::None => return Ok(false),
             }
@@ -224,14 +262,14 @@ impl Claim {
     }
 
     /// Returns the version that a release must still overwrite, after it has read the lock as `found`.
-    fn remaining_stake(&self, found: Option<Stored>, expected: Option<u64>) -> Stake {
+    fn remaining_stake(&self, found: Option<&Stored>, expected: Option<u64>) -> Stake {
         let has_unanswered_insertion = self.stake == Stake::At(None);
         match found {
             Some(lock) if Some(lock.version) == expected => Stake::At(expected),
-            Some(lock) if self.owns(&lock) => Stake::At(Some(lock.version)),
+            Some(lock) if self.owns(lock) => Stake::At(Some(lock.version)),
             // A sweep may soon delete this old, released entry, and a delayed insertion could then
             // apply. Rewriting the entry postpones that.
-            Some(lock) if has_unanswered_insertion && is_stale(&lock) => {
+            Some(lock) if has_unanswered_insertion && is_stale(lock) => {
                 Stake::At(Some(lock.version))
             }
             // Create the key, so that a delayed insertion conflicts.
@@ -251,7 +289,8 @@ impl Claim {
         let Some(current) = self.holder.clone() else { return Ok(None) };
 
         for _ in 0..TRIES {
-            if let Some(written) = self.write(store, expected, holder.to_owned(), ttl).await? {
+            let entry = Entry::new(Some(holder.to_owned()), ttl, "");
+            if let Some(written) = self.write(store, expected, entry).await? {
                 return Ok(Some(written));
             }
 
@@ -273,12 +312,11 @@ impl Claim {
         &mut self,
         store: &Timed,
         expected: Option<u64>,
-        holder: String,
-        ttl: Duration,
+        entry: Entry,
     ) -> Result<Option<Written>, NodeFailure> {
         // Invariant 2: the stake comes first, because the write can apply without a reply.
         let previous_stake = mem::replace(&mut self.stake, Stake::At(expected));
-        let entry = Entry::new(Some(holder), ttl, "");
+        self.is_alone = false;
         let sent = store.calls.clock.now();
         let reply = match expected {
             // `self.holder` is set by a confirmed write, so this one rewrites a held lock. A store
@@ -292,9 +330,10 @@ impl Claim {
         match &reply {
             Ok(Some(version)) => {
                 self.stake = Stake::At(Some(*version));
+                self.is_alone = entry.data.lines().count() <= 1;
                 self.holder = entry.holder;
                 // The store keeps the entry at least until then (invariant 3).
-                self.promised = sent.plus(ttl);
+                self.promised = sent.plus(entry.ttl);
             }
             // The outcome is unknown, so the stake stays at `expected`.
             Err(failure) if failure.may_have_run() => {}

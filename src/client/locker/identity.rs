@@ -20,8 +20,7 @@ impl Locker {
     /// cannot change while the lock is held. It replaces the hostname, so include that if operators
     /// need it: `quorumlock revoke --holder` matches only the whole identity, in its stored form.
     ///
-    /// - [`resume`](Self::resume) and [`downgrade`](Self::downgrade) store the identity of the handle
-    ///   that calls them. A detached lock has none.
+    /// - [`resume`](Self::resume) stores the identity of the handle that calls it. A detached lock has none.
     /// - With [raw keys](crate::LockerBuilder::raw_lock_keys), the identity is part of the key's value.
     /// - A scheduled job records it as the host of its run.
     /// - On a semaphore, up to 32 identities of a client compete like separate clients.

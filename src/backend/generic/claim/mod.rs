@@ -58,6 +58,7 @@ pub(super) struct Written {
     pub(super) sent: Moment,
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Claim {
     pub(super) key: String,
     pub(super) queue_key: String,

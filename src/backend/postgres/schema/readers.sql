@@ -48,7 +48,7 @@ BEGIN
 
     PERFORM FROM quorumlock.locks WHERE name = p_name FOR UPDATE SKIP LOCKED;
     IF NOT FOUND THEN RETURN 'busy'; END IF;
-    UPDATE quorumlock.locks SET expires_at = greatest(expires_at, needed + interval '1 s'), ttl_ms = greatest(ttl_ms, p_ttl_ms)
+    UPDATE quorumlock.locks SET expires_at = greatest(expires_at, needed + interval '1 s'), ttl_ms = greatest(p_ttl_ms, ttl_ms)
     WHERE name = p_name AND owner = no_owner AND token = p_token AND expires_at > clock_timestamp();
     RETURN CASE WHEN FOUND THEN 'extended' ELSE 'lost' END;
 END $$;
@@ -114,8 +114,8 @@ BEGIN
             WHERE r.owner = p_owner OR r.expires_at <= clock_timestamp();
             IF FOUND THEN
                 DELETE FROM quorumlock.waiters WHERE owner = p_owner;
-                IF p_ttl_ms > 10000 THEN PERFORM quorumlock.record_ttl(p_ttl_ms); END IF;
                 SET LOCAL synchronous_commit = on;
+                IF p_ttl_ms > 10000 THEN PERFORM quorumlock.record_ttl(p_ttl_ms); END IF;
                 RETURN 'granted ' || l.token;
             END IF;
         END IF;

@@ -8,7 +8,7 @@ use crate::{backend::redis::protocol::shard::Shard, types::retention::lock_of};
 const SLOTS: usize = 16_384;
 /// A tag's slot is closer than this to the middle of its range.
 const TOLERANCE: usize = 32;
-/// A larger number after `#` is no permit or reader, so names such as `order#1000` are spread.
+/// A larger number after `#` is no permit, so names such as `order#1000` are spread.
 const MAX_SLOT_SUFFIX: u16 = 512;
 
 fn slot_of(text: &str) -> usize {

@@ -19,7 +19,11 @@ use crate::{
 
 /// Acquires the locks concurrently, so that their renewals are batched.
 async fn acquire_several(client: &Locker) -> Vec<LockGuard> {
-    join_all(["a", "b", "c", "d", "e", "f"].map(|name| acquire(client, name))).await
+    let readers = join_all([(); 2].map(async |()| client.acquire_shared("shared").await.unwrap()));
+    let writers = join_all(["a", "b", "c", "d", "e", "f"].map(|name| acquire(client, name)));
+    let (mut guards, readers) = tokio::join!(writers, readers);
+    guards.extend(readers);
+    guards
 }
 
 async fn hold_while_migrating(interfere: fn(&Cluster)) {

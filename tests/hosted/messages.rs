@@ -43,7 +43,7 @@ const LATE: [&str; 4] = ["no reply", "not responding", "timed out", "in progress
 const SUBCOMMANDS: [(&str, bool); 9] = [
     ("run -w 2s x -- true", true),
     ("run -w 2s --permits 2 x -- true", true),
-    ("run -w 2s --write x -- true", true),
+    ("run -w 2s -s x -- true", true),
     ("run -w 2s --once-per 1h x -- true", true),
     ("status", true),
     ("doctor", true),

@@ -19,7 +19,8 @@ const BACKENDS: [&str; 4] = [
     "crate::backend::generic",
 ];
 /// The only other modules that may name a backend.
-const MAY_NAME_BACKENDS: [&str; 2] = ["crate::client::builder", "crate::sim"];
+const MAY_NAME_BACKENDS: [&str; 3] =
+    ["crate::client::builder", "crate::sim", "crate::fenced::redis"];
 
 #[test]
 fn src_has_at_most_ten_folders() {

@@ -28,6 +28,7 @@ fn all_types_can_be_shared_between_threads() {
     is_shareable::<Locker>();
     is_shareable::<LockerBuilder>();
     is_shareable::<LockGuard>();
+    is_shareable::<quorumlock::SharedGuard>();
     is_shareable::<Election>();
     is_shareable::<AllGuard>();
     is_shareable::<AllGuard<FencedGuard>>();

@@ -11,6 +11,7 @@
 
 mod checks;
 mod races;
+mod readers;
 mod docs;
 mod recipes;
 mod withdrawals;

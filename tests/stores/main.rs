@@ -20,6 +20,7 @@ mod broken;
 mod protocol;
 mod tickets;
 mod waiting;
+mod readers;
 mod wrapper;
 mod cleanup;
 mod outages;

@@ -85,6 +85,8 @@ pub(crate) struct State {
     pub(crate) is_over_quota: bool,
     /// The store's clock runs fast by this fraction.
     pub(crate) drift: f64,
+    /// How far the reported ages lag behind.
+    pub(crate) age_lag: Duration,
     pub(crate) calls: usize,
     /// The calls that write or delete, including conflicts.
     pub(crate) writes: usize,
@@ -308,7 +310,7 @@ impl State {
             Some(Defect::AgeRoundedUp) => SECS(written.elapsed().as_secs() + 1),
             Some(Defect::NeverExpires) => Duration::ZERO,
             Some(Defect::EarlyExpiry) if written.elapsed() + SECOND / 2 > entry.ttl => return None,
-            _ => written.elapsed().mul_f64(1.0 + self.drift),
+            _ => written.elapsed().mul_f64(1.0 + self.drift).saturating_sub(self.age_lag),
         };
         Some(Stored::new(entry.clone(), *version, age).with_epoch(self.generation))
     }

@@ -11,6 +11,7 @@ mod quarantine;
 mod data_loss;
 mod upgrade;
 mod leases;
+mod readers;
 mod own_attempts;
 mod jobs;
 mod tickets;

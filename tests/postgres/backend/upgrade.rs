@@ -6,6 +6,7 @@ use super::*;
 
 const REVISION_1: &str = include_str!("../released/schema-1.sql");
 const REVISION_2: &str = include_str!("../released/schema-2.sql");
+const REVISION_3: &str = include_str!("../released/schema-3.sql");
 
 fn install_revision_1(server: &Postgres) -> String {
     install(server, REVISION_1)
@@ -23,7 +24,7 @@ fn install(server: &Postgres, revision: &str) -> String {
 }
 
 fn is_upgraded(server: &Postgres) -> bool {
-    server.sql("SELECT count(*) FROM pg_proc WHERE prosrc LIKE '%revision CONSTANT int := 3;%'")
+    server.sql("SELECT count(*) FROM pg_proc WHERE prosrc LIKE '%revision CONSTANT int := 4;%'")
         == "1"
 }
 
@@ -85,6 +86,55 @@ async fn revision_2_is_upgraded_despite_a_publication_and_keeps_its_tickets() {
 
     as_owner().await.shutdown().await;
     drop(builder(&url).connect().await.unwrap().resume(&ticket).await.unwrap());
+}
+
+#[tokio::test]
+async fn only_readers_need_revision_4() {
+    let server = Postgres::start();
+    let app = builder(&install(&server, REVISION_3)).connect().await.unwrap();
+    let writer = app.acquire_fenced("a").await.unwrap();
+    let other = app.acquire("b").await.unwrap();
+    app.revoke("b", &app.holder("b").await.unwrap().unwrap()).await.unwrap();
+    drop(other);
+
+    let error = app.acquire_shared("c").await.unwrap_err();
+    assert!(
+        !error.is_retryable() && error.to_string().contains("quorumlock schema --upgrade"),
+        "{error}"
+    );
+    let refused = app.downgrade(writer).await.unwrap_err();
+    assert!(refused.to_string().contains("quorumlock schema --upgrade"), "{refused}");
+    let diagnosis = app.diagnose().await.remove(0);
+    assert!(diagnosis.warnings.concat().contains("too old for readers") && app.is_ready());
+
+    server.sql(&format!("SET ROLE owner; {POSTGRES_UPGRADE}"));
+    let _reader = app.downgrade(refused.guard).await.unwrap();
+    drop(
+        builder(&url_as("app", &server))
+            .connect()
+            .await
+            .unwrap()
+            .acquire_shared("a")
+            .await
+            .unwrap(),
+    );
+}
+
+#[tokio::test]
+async fn blocked_upgrade_of_revision_3_delays_only_readers() {
+    let server = Postgres::start();
+    install(&server, REVISION_3);
+    let dump = server.connect().await;
+    dump.batch_execute("BEGIN; TABLE quorumlock.state").await.unwrap();
+
+    let owner = builder(&url_as("owner", &server)).connect().await.unwrap();
+    let _writer = owner.acquire("a").await.unwrap();
+    assert!(
+        owner.try_acquire_shared("b").await.unwrap_err().is_retryable() && !is_upgraded(&server)
+    );
+
+    drop(dump);
+    drop(owner.acquire_shared("b").await.unwrap());
 }
 
 #[tokio::test]

@@ -405,3 +405,21 @@ async fn lost_reply_is_not_reported_as_a_stale_token() {
     assert!(matches!(error, WriteError::Redis(_)), "{error:?}");
     eventually("the fence", LIMIT, || server.get(FENCE).as_deref() == Some("34"));
 }
+
+#[tokio::test]
+async fn reader_excludes_earlier_writers() {
+    let server = Server::start();
+    let (connection, fence) = (client(&server.url()), Fence::of("a"));
+    let locker = quorumlock::Locker::open("memory://").await.unwrap();
+    let stopped = locker.acquire_fenced("a").await.unwrap().token();
+
+    let exclude = async |guard: &quorumlock::SharedGuard| {
+        anyhow::Ok(fence.exclude_writers(&connection, guard).await?)
+    };
+    let read = locker.run_shared("a", async |first| {
+        locker.run_shared("a", &exclude).await?;
+        exclude(first).await
+    });
+    read.await.unwrap();
+    assert!(fence.set(&connection, "a", "late", stopped).await.unwrap_err().is_stale());
+}

@@ -97,3 +97,33 @@ async fn mysql_begin_warns_while_blocked_and_then_sees_the_commit() {
     assert_eq!(successor.unwrap().fetch_all("SELECT * FROM writes").await.unwrap().len(), 1);
     assert!(logs.take()[0].contains("idle_transaction_timeout"));
 }
+
+#[tokio::test]
+async fn mysql_and_sqlite_readers_exclude_earlier_writers() {
+    let server = MySql::start();
+    server.sql(mysql::MIGRATION);
+    server.sql("SET GLOBAL autocommit = 0");
+    let pool = MySqlPool::connect(&server.url()).await.unwrap();
+    let memory =
+        SqlitePoolOptions::new().max_connections(1).connect("sqlite::memory:").await.unwrap();
+    memory.execute(sqlite::MIGRATION).await.unwrap();
+
+    let locker = quorumlock::Locker::open("memory://").await.unwrap();
+    let stopped = locker.acquire_fenced("a").await.unwrap().token();
+    let exclude = async |guard: &quorumlock::SharedGuard| {
+        mysql::exclude_writers(&pool, "a", guard).await?;
+        sqlite::exclude_writers(&memory, "a", guard).await?;
+        anyhow::Ok(())
+    };
+    let read = locker.run_shared("a", async |first| {
+        locker.run_shared("a", &exclude).await?;
+        exclude(first).await
+    });
+    read.await.unwrap();
+
+    assert_eq!(server.sql("SELECT count(*) FROM quorumlock_fence"), "1");
+    assert!(mysql::begin(&pool, "a", stopped).await.unwrap_err().is_stale());
+    assert!(
+        sqlite::check(memory.begin().await.unwrap(), "a", stopped).await.unwrap_err().is_stale()
+    );
+}

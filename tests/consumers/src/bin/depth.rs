@@ -97,8 +97,9 @@ async fn level_9() {
         locker.run_all([NAME], async |_| Ok::<_, RunError>(work().await)),
         locker.permit(NAME, 2),
         locker.try_permit(NAME, 2),
-        locker.read(NAME),
-        locker.write(NAME),
+        locker.acquire_shared(NAME),
+        locker.try_acquire_shared(NAME),
+        locker.run_shared(NAME, async |_| Ok::<_, RunError>(work().await)),
         locker.resume(any()),
         locker.permits(NAME, 2, 2),
         locker.downgrade(any()),
@@ -177,6 +178,11 @@ async fn level_9() {
         fenced::sqlx::check(any(), NAME, TOKEN),
         fenced::sqlx::mysql::check(any(), NAME, TOKEN),
         fenced::sqlx::sqlite::check(any(), NAME, TOKEN),
+        fence.exclude_writers(redis, any()),
+        fenced::postgres::exclude_writers(any(), NAME, any()),
+        fenced::sqlx::exclude_writers(any(), NAME, any()),
+        fenced::sqlx::mysql::exclude_writers(any(), NAME, any()),
+        fenced::sqlx::sqlite::exclude_writers(any(), NAME, any()),
     }
 }
 

@@ -5,4 +5,5 @@ mod batches;
 mod mirror;
 mod optional_commands;
 mod raw_keys;
+mod reader_search;
 mod script_search;

@@ -170,7 +170,6 @@ async fn end_of_any_guard_cancels_only_the_cancellation_token() {
                 locker.acquire_fenced(&format!("fenced {ending}")).await.unwrap().into(),
                 locker.permit(ending, 2).await.unwrap(),
                 locker.acquire_shared(&format!("read {ending}")).await.unwrap(),
-                locker.acquire_fenced(ending).await.unwrap().into(),
             ];
             for guard in guards {
                 let (tokens, name) = (Tokens::default(), guard.resource().to_owned());
@@ -181,7 +180,11 @@ async fn end_of_any_guard_cancels_only_the_cancellation_token() {
                     match ending {
                         "drop" => drop(guard),
                         "release" => guard.release().await.unwrap(),
-                        _ => drop(guard.detach(SECOND).await.unwrap()),
+                        // A reader cannot be detached, but its guard ends too.
+                        _ => assert_eq!(
+                            guard.detach(SECOND).await.is_err(),
+                            name.starts_with("read")
+                        ),
                     }
                 });
                 let is_done = give_up_after(1, end.as_mut()).await.is_some();

@@ -74,10 +74,14 @@ async fn nested_schedule_fails_at_its_first_run() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn read_write_lock_is_neither_upgraded_nor_reentered() {
+async fn reader_is_not_upgraded_and_writer_is_not_reentered() {
     for locker in backends().await {
         let reader = locker.acquire_shared("x").await.unwrap();
-        reader.run(assert_nested(locker.acquire_fenced("x"))).await.unwrap();
+        let error = reader.run(locker.acquire_fenced("x")).await.unwrap().unwrap_err();
+        assert!(
+            !error.is_retryable() && error.to_string().contains("cannot become a writer"),
+            "{error}"
+        );
         reader.run(locker.acquire_shared("x")).await.unwrap().unwrap().release().await.unwrap();
         reader.release().await.unwrap();
 

@@ -117,6 +117,13 @@ impl Locker {
         self.acquire_as_reader(name, &const { LockOptions::new() }).boxed().await
     }
 
+    /// Like [`acquire_shared`](Self::acquire_shared), but with the token that `run_shared` lends. For
+    /// the CLI, whose command must outlive a loss of the lock until it is terminated.
+    #[doc(hidden)]
+    pub async fn acquire_shared_fenced(&self, name: &str) -> Result<SharedGuard, AcquireError> {
+        self.acquire_as_reader(name, &const { LockOptions::new() }).boxed().await
+    }
+
     /// Makes one attempt to acquire the lock as a [reader](Self::run_shared), without waiting for a writer.
     ///
     /// # Errors

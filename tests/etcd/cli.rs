@@ -66,6 +66,21 @@ async fn every_subcommand_works_on_etcd() {
     output(&urls, &["free", "--yes", "backup"]);
     assert!(guard.release().await.unwrap_err().is_lost());
 
+    let readers =
+        [locker.acquire_shared("db").await.unwrap(), locker.acquire_shared("db").await.unwrap()];
+    assert_ne!(
+        output(&urls, &["run", "-s", "-n", "db", "printenv", "QUORUMLOCK_SHARED_TOKEN"]),
+        ""
+    );
+    assert_eq!(output(&urls, &["who", "db"]).matches("shared").count(), 2);
+    assert_eq!(output(&urls, &["free", "--yes", "db"]).matches("released").count(), 2);
+    for reader in readers {
+        assert!(reader.release().await.unwrap_err().is_lost());
+    }
+    let nested = r#""$0" run db true; echo $?"#;
+    let args = ["run", "-s", "db", "sh", "-c", nested, env!("CARGO_BIN_EXE_quorumlock")];
+    assert_eq!(output(&urls, &args), "75\n");
+
     // One reachable member is enough.
     let stalled = Proxy::start(etcds.port(0));
     stalled.hold();
@@ -103,7 +118,7 @@ async fn run_fails_for_a_read_only_user() {
     root.auth_enable().await.unwrap();
 
     let url = url_list(&etcds).replace("://", "://reader:secret@");
-    for options in [&[][..], &["--once-per", "1d"], &["--read"]] {
+    for options in [&[][..], &["--once-per", "1d"], &["-s"]] {
         let run = tokio::process::Command::new(env!("CARGO_BIN_EXE_quorumlock"))
             .env("QUORUMLOCK_NODES", &url)
             .args([&["run"], options, &["job", "true"]].concat())

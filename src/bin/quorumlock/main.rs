@@ -132,17 +132,20 @@ async fn dispatch(Arguments { servers, action }: Arguments) -> Result<End, Failu
         Action::Run(run) => {
             run.task.check_name().map_err(|why| Failure::new(End::Usage, why))?;
             let mut run =
-                run.without_flock_options().map_err(|why| Failure::new(End::Usage, why))?;
+                run.without_flock_options().map_err(|why| Failure::new(End::Usage, &why))?;
             run::run(&fleet_for(&mut run.task.hold, servers)?, &run).await
         }
         Action::Lead(mut task) => {
             task.check_name().map_err(|why| Failure::new(End::Usage, why))?;
             run::lead(&fleet_for(&mut task.hold, servers)?, &task).await
         }
-        Action::Cron(mut cron) => match cron.next {
-            Some(count) => preview::print(&cron, count),
-            None => cron::cron(&fleet_for(&mut cron.hold, servers)?, cron).await,
-        },
+        Action::Cron(mut cron) => {
+            cron.check_exclusive().map_err(|why| Failure::new(End::Usage, &why))?;
+            match cron.next {
+                Some(count) => preview::print(&cron, count),
+                None => cron::cron(&fleet_for(&mut cron.hold, servers)?, cron).await,
+            }
+        }
         Action::Status(format) => doctor::status(&Fleet::find(servers)?, format).await,
         Action::Who(who) => who::who(&Fleet::find(servers)?, who).await,
         Action::Revoke(locks) => admin::revoke::revoke(&Fleet::find(servers)?, locks).await,

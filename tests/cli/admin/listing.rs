@@ -1,5 +1,10 @@
 //! Read-only inspection, the forms of `who`, and `jobs`.
 
+use std::{
+    io::{BufRead, BufReader},
+    process::Stdio,
+};
+
 use crate::*;
 
 fn status(fleet: &Fleet, args: &[&str]) -> i32 {
@@ -54,11 +59,14 @@ fn who_shows_permits_and_manual_keys_without_scan() {
     server.ok(&["ACL", "SETUSER", "default", "-scan", "-mget", "-zrange"]);
     let (locks, _) = json(&fleet, &["who", "--json", "job"]);
     let names: Vec<&Value> = locks.as_array().unwrap().iter().map(|lock| &lock["lock"]).collect();
-    assert_eq!(names, ["job", "job#1", "job#2", "job#write", "job#read#64"]);
+    assert_eq!(names, ["job", "job#1", "job#2"]);
     assert!(locks[0]["remaining_ms"].is_null() && locks[0]["waiters"].is_null(), "{locks}");
     assert_eq!(locks[1]["waiters"], 0);
     assert_eq!(status(&fleet, &["free", "-y", "job"]), 0);
     assert_eq!(status(&fleet, &["free", "-y", "job"]), 1);
+    for name in ["job#write", "job#read#64"] {
+        assert_eq!([status(&fleet, &["who", name]), status(&fleet, &["free", "-y", name])], [0, 0]);
+    }
     for name in [String::new(), "x".repeat(1025)] {
         assert_eq!([status(&fleet, &["who", &name]), status(&fleet, &["free", &name])], [64, 64]);
     }
@@ -115,12 +123,10 @@ fn once_per_skips_after_waiting_for_a_run_that_outlasts_the_period() {
     let fleet = used_fleet(1);
     let script = "echo $$ >>pids; until [ -e finish ]; do sleep 0.1; done";
     let mut first = Held::start(&fleet, &["--once-per", "100ms"], script, 1);
-    let args = ["run", "--once-per", "100ms", "job", "false"];
-    // A nested run reports that it is waiting, even without a terminal.
-    let mut command = quorumlock(&fleet, &args);
-    let mut second =
-        command.env("QUORUMLOCK_NAME", "job").stderr(std::process::Stdio::piped()).spawn().unwrap();
-    std::io::Read::read_exact(second.stderr.as_mut().unwrap(), &mut [0]).unwrap();
+    let args = ["-v", "run", "--once-per", "100ms", "job", "false"];
+    let mut second = quorumlock(&fleet, &args).stderr(Stdio::piped()).spawn().unwrap();
+    let mut messages = BufReader::new(second.stderr.as_mut().unwrap()).lines();
+    assert!(messages.any(|message| message.unwrap().contains("waiting for job")));
     fs::write(first.folder.path().join("finish"), "").unwrap();
     assert_eq!([first.status(), second.wait().unwrap().code().unwrap()], [0, 0]);
 }

@@ -254,26 +254,9 @@ fn only_a_command_with_a_permit_receives_its_number() {
     numbers.sort();
     assert_eq!(numbers, ["1", "2"]);
 
-    for args in [&["other#1"][..], &["--read", "other"], &["--once-per", "1h", "other"]] {
+    for args in [&["other#1"][..], &["-s", "other"], &["--once-per", "1h", "other"]] {
         assert_eq!(printed(args), "unset", "{args:?}");
     }
-}
-
-#[test]
-fn readers_share_a_lock_that_a_writer_holds_alone() {
-    let fleet = used_fleet(1);
-    let status = |mode: &str| run(&fleet, &["run", "-n", mode, "job", "true"]).status.code();
-    let script = "echo $QUORUMLOCK_TOKEN >token; echo $$ >pids; exec sleep 60";
-    for (mode, lock, reader) in [("--read", "job#read#", 0), ("--write", "job#write", 75)] {
-        let mut held = Held::start(&fleet, &[mode], script, 1);
-        assert_eq!((status("--read"), status("--write")), (Some(reader), Some(75)), "{mode}");
-        assert!(text(&run(&fleet, &["who", "job"]).stdout).contains(lock));
-        let token = fs::read_to_string(held.folder.path().join("token")).unwrap();
-        assert_eq!(token.trim().is_empty(), mode == "--read");
-        signal(held.quorumlock.id(), Signal::TERM);
-        held.status();
-    }
-    assert_eq!(run(&fleet, &["run", "--read", "--write", "job", "true"]).status.code(), Some(64));
 }
 
 #[cfg(target_os = "linux")]

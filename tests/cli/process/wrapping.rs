@@ -117,8 +117,11 @@ fn surprising_outcomes_print_one_escaped_line() {
         (r#""$Q" run e "$Q" run -n e true"#, "nested"),
         (r#""$Q" run f "$Q" run -w 0.2 f true"#, "nested"),
         (r#""$Q" run --permits 1 g "$Q" run -n --permits 1 g true"#, "all permits"),
-        (r#""$Q" run --read h "$Q" run -n --write h true"#, "readers or another writer"),
-        (r#""$Q" run --write i "$Q" run -n --read i true 2>&1 | tail -1 >&2"#, "by a writer"),
+        (
+            r#""$Q" run --permits 1 i env -u QUORUMLOCK_ENCLOSING "$Q" run -n --permits 1 i true"#,
+            "are in use",
+        ),
+        (r#""$Q" run -s h "$Q" run -n h true"#, "nested"),
         (
             r#"for _ in 1 2; do "$Q" -v run --once-per 1d j true; done 2>&1 | grep skipping >&2"#,
             "already run",
@@ -153,7 +156,7 @@ fn linux_signals_are_forwarded() {
 }
 
 #[test]
-fn options_of_flock_work_or_are_explained() {
+fn options_of_flock_work() {
     let fleet = used_fleet(1);
     let script = r#"
         export SHELL=/bin/sh
@@ -161,11 +164,9 @@ fn options_of_flock_work_or_are_explained() {
         "$Q" run --timeout 20 -c '"$Q" run --nonblock -E 9 x true; echo $?' x
         "$Q" run x -c true true; echo $?
         "$Q" run x; echo $?
-        "$Q" run -s x echo ran; echo $?
-        "$Q" run --read x echo read"#;
+        "$Q" run -s x echo read"#;
     let output = bash(&fleet, script);
-    assert_eq!(text(&output.stdout), "y\n9\n64\n64\n64\nread\n", "{output:?}");
-    assert!(text(&output.stderr).contains("pass --read here"), "{output:?}");
+    assert_eq!(text(&output.stdout), "y\n9\n64\n64\nread\n", "{output:?}");
 }
 
 #[test]

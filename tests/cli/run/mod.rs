@@ -5,3 +5,6 @@ mod long_lived;
 mod losses;
 mod outages;
 mod new_servers;
+mod readers;
+#[cfg(target_os = "linux")]
+mod nesting;

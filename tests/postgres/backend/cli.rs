@@ -51,6 +51,19 @@ async fn subcommands_work_on_postgres() {
     output(&["free", "--yes", "backup"]).await;
     assert!(guard.release().await.unwrap_err().is_lost());
 
+    let locker = connect(server.port()).await;
+    let readers =
+        [locker.acquire_shared("db").await.unwrap(), locker.acquire_shared("db").await.unwrap()];
+    assert_ne!(output(&["run", "-s", "-n", "db", "printenv", "QUORUMLOCK_SHARED_TOKEN"]).await, "");
+    assert_eq!(output(&["who", "db"]).await.matches("shared").count(), 2);
+    assert_eq!(output(&["free", "--yes", "db"]).await.matches("released").count(), 2);
+    for reader in readers {
+        assert!(reader.release().await.unwrap_err().is_lost());
+    }
+    let nested = r#""$0" run db true; echo $?"#;
+    let args = ["run", "-s", "db", "sh", "-c", nested, env!("CARGO_BIN_EXE_quorumlock")];
+    assert_eq!(output(&args).await, "75\n");
+
     let args = ["cron", "tick", "* * * * * *", "--", "printenv", "QUORUMLOCK_SCHEDULED_AT"];
     let mut cron = command(&args).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(cron.stdout.take().unwrap()).lines();

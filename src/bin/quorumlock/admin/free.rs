@@ -1,10 +1,10 @@
 //! `quorumlock free`: forces the release of locks.
 
-use futures::{StreamExt, stream};
+use futures::StreamExt;
 use quorumlock::{Holder, Locker};
 
 use super::{
-    selection::{CONCURRENCY, FailedNodes, Prompt, conclude, confirmed},
+    selection::{FailedNodes, Prompt, change_each, conclude, confirmed},
     who::failure,
 };
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
     exit::End,
     output::{
         failure::{Failure, note},
-        show::{holder_name, printable, write},
+        show::{printable, printable_holder, write},
     },
     settings::servers::Fleet,
 };
@@ -32,9 +32,10 @@ pub(crate) async fn free(fleet: &Fleet, selection: Selection) -> Result<End, Fai
     }
 
     let failed_nodes = FailedNodes::default();
-    let releases =
-        held.iter().map(|(name, holder)| release(&locker, name, holder, &selection, &failed_nodes));
-    let results: Vec<_> = stream::iter(releases).buffered(CONCURRENCY).collect().await;
+    let free = async |name: &str, holder: &Holder| {
+        release(&locker, name, holder, &selection, &failed_nodes).await
+    };
+    let results: Vec<_> = change_each(&held, &free).collect().await;
     conclude(results.into_iter().filter_map(Result::err).collect())
 }
 
@@ -47,7 +48,7 @@ async fn release(
 ) -> Result<(), Failure> {
     let released = locker.force_release(name, holder).await;
     let name = printable(name);
-    let identity = printable(holder_name(holder));
+    let identity = printable_holder(holder);
     let nodes = released.map_err(|error| failure(&format!("release {name}"), &error))?;
     failed_nodes.note(&nodes);
 
@@ -55,8 +56,8 @@ async fn release(
     if freed > 0 {
         let total = nodes.iter().len();
         write(format!("released {name} (held by {identity}) on {freed} of {total} nodes\n"));
-    } else if selection.name.is_none() {
-        // Some of many locks normally end while the operator reads the prompt.
+    } else if selection.name.is_none() || holder.is_reader() {
+        // Some of many locks or readers normally end while the operator reads the prompt.
         note(&format!("{name} is no longer held by {identity}"));
     } else {
         let why = format!("cannot release {name}: no reachable node still holds it for {identity}");

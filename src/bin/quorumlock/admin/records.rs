@@ -7,7 +7,7 @@ use quorumlock::{AcquireError, Locker};
 use serde_json::{Value, json};
 
 use crate::{
-    admin::who::failure,
+    admin::who::{blocking_readers, failure},
     exit::End,
     output::{
         failure::{Failure, note},
@@ -66,13 +66,15 @@ pub(super) async fn reset(
     // If the client does not become ready, the next call fails and reports the outage.
     locker.for_lock(key).wait_until_ready().await.ok();
     let deleted = locker.reset_completion(key).await;
+    let lock = key.rsplit_once("@occurrence:").map_or(key, |(job, _time)| job);
+    let readers = blocking_readers(&locker, lock, &deleted).await;
     locker.shutdown().await;
 
     let name = printable(key);
     let existed = deleted.map_err(|error| {
         if error.is_contended() {
-            let why =
-                format!("cannot reset {name}: the job is running; retry later, or raise --wait");
+            let cause = readers.as_deref().unwrap_or("the job is running");
+            let why = format!("cannot reset {name}: {cause}; retry later, or raise --wait");
             return Failure::new(End::IN_USE, &why);
         }
         failure(&format!("reset {name}, which every node must confirm"), &error)

@@ -1,13 +1,17 @@
 //! `quorumlock revoke`: stops the holders of locks, and waits until their acquisitions are gone.
 
-use std::{collections::BTreeMap, future::ready, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::ready,
+    time::Duration,
+};
 
 use futures::{StreamExt, stream};
 use quorumlock::{Holder, Locker};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    selection::{CONCURRENCY, FailedNodes, Prompt, conclude, confirmed},
+    selection::{CONCURRENCY, FailedNodes, Prompt, change_each, conclude, confirmed},
     who::failure,
 };
 use crate::{
@@ -15,7 +19,7 @@ use crate::{
     exit::End,
     output::{
         failure::{Failure, note},
-        show::{holder_name, printable, write},
+        show::{printable, printable_holder, write},
     },
     settings::servers::Fleet,
 };
@@ -41,14 +45,16 @@ pub(crate) async fn revoke(fleet: &Fleet, selection: Selection) -> Result<End, F
         return Ok(End::Exited(1));
     }
 
+    let unrelated = unselected_revoked_readers(&locker, &held).await;
+
     let mut pending = Vec::new();
     let mut failures = Vec::new();
     let total = held.len();
     let failed_nodes = FailedNodes::default();
-    let calls = held
-        .into_iter()
-        .map(|(name, holder)| Revocation::begin(&locker, name, holder, &failed_nodes));
-    let mut results = stream::iter(calls).buffered(CONCURRENCY).zip(stream::iter(1..=total));
+    let begin = async |name: &str, holder: &Holder| {
+        Revocation::begin(&locker, name.to_owned(), holder.clone(), &failed_nodes).await
+    };
+    let mut results = change_each(&held, &begin).zip(stream::iter(1..=total));
     while let Some((result, count)) = results.next().await {
         if count % PROGRESS_STEP == 0 {
             note(&format!("processed {count} of {total} locks"));
@@ -69,14 +75,33 @@ pub(crate) async fn revoke(fleet: &Fleet, selection: Selection) -> Result<End, F
         }
         // On etcd, the failed renewal restarts the TTL.
         let limit = longest.saturating_mul(3).saturating_add(OUTAGE_ALLOWANCE);
-        failures.extend(wait_until_gone(&locker, pending, limit).await);
+        failures.extend(wait_until_gone(&locker, pending, &unrelated, limit).await);
     }
     conclude(failures)
 }
 
-/// Returns the name of a revoked lock that belongs to a job, unless the search takes too long.
+/// Returns the readers of the selected locks that an earlier command has revoked. A revoked reader
+/// cannot be traced to its acquisition, so they would later be taken for the selected ones.
+async fn unselected_revoked_readers(locker: &Locker, selected: &[(String, Holder)]) -> Vec<Holder> {
+    let readers = selected.iter().filter(|(_, holder)| holder.is_reader());
+    let names: BTreeSet<_> = readers.map(|(name, _)| name).collect();
+    if names.is_empty() {
+        return Vec::new();
+    }
+
+    // After a failed read, this command only waits for those readers too.
+    let listed = locker.holders_of(names).await.unwrap_or_default();
+    let revoked = listed.into_iter().map(|(_, holder)| holder).filter(Holder::is_revoked);
+    revoked
+        .filter(|holder| !selected.iter().any(|(_, own)| own.is_same_acquisition(holder)))
+        .collect()
+}
+
+/// Returns the name of a revoked lock that belongs to a job, unless the search takes too long. A
+/// reader never runs a job.
 async fn first_job(locker: &Locker, revoked: &[Revocation]) -> Option<String> {
-    let reads = revoked.iter().map(async |Revocation { name, .. }| {
+    let writers = revoked.iter().filter(|revocation| !revocation.holder.is_reader());
+    let reads = writers.map(async |Revocation { name, .. }| {
         locker.job(name).await.ok().flatten().map(|_| printable(name))
     });
     let mut jobs = stream::iter(reads).buffer_unordered(CONCURRENCY).filter_map(ready);
@@ -124,21 +149,29 @@ impl Revocation {
         }
     }
 
-    fn observe(&mut self, current: Option<&Holder>, elapsed: Duration) -> Progress {
-        match current {
-            Some(current) if current.is_revoked() => {
-                self.expires = elapsed.saturating_add(current.remaining());
-                Progress::Pending
-            }
-            Some(current) if current.is_same_acquisition(&self.holder) => Progress::Survived,
-            // If the servers have lost the key, the holder can restore it while it is valid.
-            None if elapsed < self.expires => Progress::Pending,
-            Some(_) | None => Progress::Gone,
+    /// `current` has the lock's writer, or all of its readers.
+    fn observe(&mut self, current: &[Holder], elapsed: Duration) -> Progress {
+        let is_kept =
+            |holder: &Holder| !holder.is_revoked() && holder.is_same_acquisition(&self.holder);
+        if current.iter().any(is_kept) {
+            return Progress::Survived;
         }
+
+        let revoked = current.iter().filter(|holder| holder.is_revoked());
+        if let Some(remaining) = revoked.map(Holder::remaining).max() {
+            self.expires = elapsed.saturating_add(remaining);
+            return Progress::Pending;
+        }
+
+        // If the servers have lost the key, the holder can restore it while it is valid. Only a
+        // holder that excludes it proves otherwise.
+        let is_displaced =
+            current.iter().any(|other| !other.is_reader() || !self.holder.is_reader());
+        if !is_displaced && elapsed < self.expires { Progress::Pending } else { Progress::Gone }
     }
 
     fn describe(&self) -> String {
-        format!("{} (held by {})", printable(&self.name), printable(holder_name(&self.holder)))
+        format!("{} (held by {})", printable(&self.name), printable_holder(&self.holder))
     }
 
     fn failed(&self, cause: &str) -> Failure {
@@ -149,6 +182,7 @@ impl Revocation {
 async fn wait_until_gone(
     locker: &Locker,
     mut pending: Vec<Revocation>,
+    unrelated: &[Holder],
     limit: Duration,
 ) -> Vec<Failure> {
     let started = Instant::now();
@@ -156,12 +190,21 @@ async fn wait_until_gone(
     let mut read_failure = None;
     while started.elapsed() < limit {
         let elapsed = started.elapsed();
-        let read = locker.holders_of(pending.iter().map(|revocation| &revocation.name)).await;
+        let names: BTreeSet<_> = pending.iter().map(|revocation| &revocation.name).collect();
+        let read = locker.holders_of(names).await;
         read_failure = read.as_ref().err().map(|error| failure("read the lock", error).why);
 
-        if let Ok(current) = read.map(BTreeMap::from_iter) {
+        if let Ok(listed) = read {
+            let mut current = BTreeMap::<String, Vec<Holder>>::new();
+            for (name, holder) in listed {
+                if !unrelated.iter().any(|other| other.is_same_acquisition(&holder)) {
+                    current.entry(name).or_default().push(holder);
+                }
+            }
+
             for mut revocation in std::mem::take(&mut pending) {
-                match revocation.observe(current.get(&revocation.name), elapsed) {
+                let holders = current.get(&revocation.name).map_or_default(Vec::as_slice);
+                match revocation.observe(holders, elapsed) {
                     Progress::Pending => pending.push(revocation),
                     Progress::Gone => revocation.print_end(),
                     Progress::Survived => failures.push(revocation.failed(

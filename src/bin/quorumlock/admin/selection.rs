@@ -6,6 +6,7 @@ use std::{
     io::{self, IsTerminal},
 };
 
+use futures::{Stream, StreamExt, stream};
 use quorumlock::{Holder, Locker, NodeOutcome, NodeReports};
 
 use super::prompt::is_confirmed;
@@ -15,7 +16,7 @@ use crate::{
     exit::End,
     output::{
         failure::{Failure, note},
-        show::{holder_name, printable},
+        show::{held_by, printable, printable_holder},
     },
 };
 
@@ -28,7 +29,7 @@ pub(super) struct Prompt {
     pub(super) question: &'static str,
 }
 
-/// Returns the name and holder of each selected lock, or none if the operator declines.
+/// Returns the name and holder of each selected acquisition, or none if the operator declines.
 pub(super) async fn confirmed(
     locker: &Locker,
     selection: &Selection,
@@ -53,12 +54,15 @@ pub(super) async fn confirmed(
 
 async fn by_name(locker: &Locker, name: &str) -> Result<Vec<(String, Holder)>, Failure> {
     let shown = printable(name);
-    // `holders` also lists the permits, writer and readers under this name. If the lock with
-    // exactly this name is held, it comes first.
-    match holders(locker, name).await?.into_iter().next() {
-        Some((held, holder)) if held == name => return Ok(vec![(held, holder)]),
+    // `holders` also lists the permits under this name, after the holders of the lock itself.
+    let mut listed = holders(locker, name).await?;
+    match listed.first() {
+        Some((held, _)) if held == name => {
+            listed.retain(|(held, _)| held == name);
+            return Ok(listed);
+        }
         Some((held, _)) => {
-            note(&format!("{shown} is not held, but {} is; pass that name", printable(&held)));
+            note(&format!("{shown} is not held, but {} is; pass that name", printable(held)));
         }
         None => {
             note(&format!("{shown} is not held"));
@@ -84,20 +88,48 @@ fn confirm(held: &[(String, Holder)], Prompt { verb, question }: &Prompt) -> Res
     let lines: Vec<_> = held
         .iter()
         .map(|(name, holder)| {
-            format!("{} is held by {}", printable(name), printable(holder_name(holder)))
+            format!("{} is held by {}", printable(name), printable_holder(holder))
         })
         .collect();
 
     if !io::stdin().is_terminal() {
-        let why = if let [line] = &*lines {
-            format!("{line}; pass --yes to {verb} it without a prompt")
-        } else {
-            format!("{} locks match; pass --yes to {verb} them without a prompt", lines.len())
+        let why = match (&*lines, held, by_lock(held).count()) {
+            ([line], ..) => format!("{line}; pass --yes to {verb} it without a prompt"),
+            (_, [(name, reader), ..], 1) => format!(
+                "{} is {}; pass --yes to {verb} all {} without a prompt",
+                printable(name),
+                printable(&held_by(reader)),
+                held.len()
+            ),
+            (.., locks) => {
+                format!("{locks} locks match; pass --yes to {verb} them without a prompt")
+            }
         };
         return Err(Failure::new(End::Usage, &why));
     }
 
     Ok(is_confirmed(&format!("{}\n{question}", lines.join("\n"))))
+}
+
+/// Groups the acquisitions of each lock, which a listing returns in a row.
+fn by_lock(held: &[(String, Holder)]) -> impl Iterator<Item = &[(String, Holder)]> {
+    held.chunk_by(|(left, _), (right, _)| left == right)
+}
+
+/// Applies `change` to each acquisition, and yields the results in order. The readers of one lock take
+/// turns, because concurrent changes to their entry would conflict on a store.
+pub(super) fn change_each<T>(
+    held: &[(String, Holder)],
+    change: &impl AsyncFn(&str, &Holder) -> T,
+) -> impl Stream<Item = T> {
+    let locks = by_lock(held).map(move |acquisitions| async move {
+        let mut results = Vec::new();
+        for (name, holder) in acquisitions {
+            results.push(change(name, holder).await);
+        }
+        results
+    });
+    stream::iter(locks).buffered(CONCURRENCY).flat_map(stream::iter)
 }
 
 /// Reports each node that fails once, however many locks are selected.

@@ -8,14 +8,13 @@ use crate::{
     exit::End,
     output::{
         failure::{Failure, note},
-        show::{lifetime, printable, show},
+        show::{held_by, lifetime, printable, show},
     },
     settings::servers::Fleet,
 };
 
-/// The library's limits on permits, readers, the replicas that share partitions, and the length of a name.
+/// The library's limits on permits, the replicas that share partitions, and the length of a name.
 const MAX_PERMITS: usize = 512;
-const MAX_READERS: usize = 64;
 const MAX_MEMBERS: usize = 64;
 const MAX_NAME_LEN: usize = 1024;
 
@@ -35,7 +34,7 @@ pub(crate) async fn who(fleet: &Fleet, who: Who) -> Result<End, Failure> {
         note("no matching lock is held");
     } else {
         let rows = held.iter().map(|(name, holder)| row(name, holder, who.json)).collect();
-        show(who.json, &rows, "", &["lock", "holder", "remaining_ms", "waiters", "age_ms"]);
+        show(who.json, &rows, "", &["lock", "holder", "mode", "remaining_ms", "waiters", "age_ms"]);
     }
 
     if is_empty {
@@ -51,6 +50,7 @@ fn row(name: &str, holder: &Holder, as_json: bool) -> Value {
     json!({
         "lock": name,
         "holder": if as_json { holder.identity() } else { identity(holder) },
+        "mode": if holder.is_reader() { "shared" } else { "exclusive" },
         "remaining_ms": lifetime(holder.remaining(), as_json),
         "waiters": holder.waiters(),
         "age_ms": holder.requested_ago().map(|age| lifetime(age, as_json)),
@@ -81,17 +81,28 @@ fn identity(holder: &Holder) -> &str {
     if holder.identity().is_empty() { "(unknown)" } else { holder.identity() }
 }
 
-/// Reads a lock and its permits, writer and readers. Enumerating their names needs no permission to scan.
+/// Reads a lock and its permits. Enumerating their names needs no permission to scan.
 pub(super) async fn holders(locker: &Locker, name: &str) -> Result<Vec<(String, Holder)>, Failure> {
     let permits = (1..=MAX_PERMITS).map(|slot| format!("{name}#{slot}"));
-    let readers = (1..=MAX_READERS).map(|slot| format!("{name}#read#{slot}"));
-    let parts = permits.chain([format!("{name}#write")]).chain(readers);
     let names =
-        [name.to_owned()].into_iter().chain(parts.filter(|part| part.len() <= MAX_NAME_LEN));
+        [name.to_owned()].into_iter().chain(permits.filter(|permit| permit.len() <= MAX_NAME_LEN));
     locker
         .holders_of(names)
         .await
         .map_err(|error| failure(&format!("determine the holder of {name:?}"), &error))
+}
+
+/// Describes the readers of a job's lock, if they are why `result` is a refusal. They never run the job.
+pub(super) async fn blocking_readers<T>(
+    locker: &Locker,
+    lock: &str,
+    result: &Result<T, AcquireError>,
+) -> Option<String> {
+    if !result.as_ref().is_err_and(AcquireError::is_contended) {
+        return None;
+    }
+    let reader = locker.holder(lock).await.ok().flatten().filter(Holder::is_reader)?;
+    Some(format!("its lock is {}", printable(&held_by(&reader))))
 }
 
 /// Describes a failed administrative request.

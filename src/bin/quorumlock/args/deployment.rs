@@ -42,7 +42,7 @@ pub(crate) struct Verify {
     /// Print the report as JSON
     #[arg(long)]
     pub(crate) json: bool,
-    /// Also test semaphores, read/write locks, elections, tickets and jobs
+    /// Also test semaphores, readers, elections, tickets and jobs
     ///
     /// By default, the clients hold about 35 locks, including sets of locks, and acquire 10 to 20
     /// per second. The history is kept in memory and checked at the end. SIGINT, SIGTERM or SIGHUP

@@ -18,6 +18,8 @@ pub(crate) struct Format {
 /// Exits with status 1 if no matching lock is held. On Redis, omitting the name requires the +scan
 /// ACL permission, and counting waiters requires +zrange.
 ///
+/// MODE is "shared" for a reader, and otherwise "exclusive". Each reader has its own row.
+///
 /// A key that was set by hand has the holder "(unknown)". AGE is the time since the holder first
 /// requested the lock, including its wait. It is empty for detached and resumed locks, and if the
 /// holder's version does not record that time. WAITERS counts the waiters that are queued on the
@@ -27,11 +29,11 @@ pub(crate) struct Format {
 /// With raw_lock_keys, a name or prefix is required. If nothing is found while a node is
 /// quarantined, a notice is printed; repeat the command after the quarantine.
 ///
-/// JSON fields for each lock: lock, holder, remaining_ms (null without a TTL), and waiters and
+/// JSON fields for each holder: lock, holder, mode, remaining_ms (null without a TTL), and waiters and
 /// age_ms (null if unknown).
 #[derive(Args, Debug)]
 pub(crate) struct Who {
-    /// Show only this lock, including its permits, readers and writer
+    /// Show only this lock, including its permits
     pub(crate) name: Option<String>,
     /// Show only the locks whose name starts with this text
     #[arg(long, value_name = "TEXT", conflicts_with = "name")]

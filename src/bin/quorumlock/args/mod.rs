@@ -22,7 +22,7 @@ pub(crate) use self::{
 
 /// Run commands under distributed locks on Redis, Valkey, etcd, PostgreSQL, MySQL or SQLite
 ///
-/// A lock has one holder at a time across all machines that use the same servers.
+/// A lock has one holder at a time, or several readers, across all machines that use the same servers.
 #[derive(Debug, Parser)]
 #[command(name = "quorumlock", version, after_help = EXAMPLES)]
 #[command(after_long_help = format!("{EXAMPLES}\n\n{ALL_STATUSES}\n\n{OUTPUT}"))]
@@ -63,6 +63,7 @@ pub(crate) enum Action {
     /// Take a lock from its holder, and keep it blocked until it would have expired
     ///
     /// Lists the selected locks once, prompts for confirmation, and acts only on those acquisitions.
+    /// If readers hold a lock, all of them are selected, or those that match --holder.
     /// Each holder's next renewal fails, and its lock stays blocked until it would have expired. The
     /// command waits for that, which takes up to one TTL, or one and a half on etcd. The commands of
     /// run, lead and cron are terminated in time. In other programs, blocking code and work that only
@@ -77,6 +78,7 @@ pub(crate) enum Action {
     ///
     /// Shows the holder and prompts for confirmation. A running holder may overlap with the next holder
     /// until it detects the loss, on Redis at its next renewal. "quorumlock revoke" avoids that.
+    /// If readers hold a lock, all of them are selected, or those that match --holder.
     ///
     /// Exits with status 1 if the lock is not held, and 69 if the deletion fails on so many nodes that
     /// the holder may still have a quorum. If nothing is found while a node is quarantined, repeat the

@@ -21,6 +21,10 @@ use crate::duration;
 ///
 /// The command receives the lock name in QUORUMLOCK_NAME and a fencing token in QUORUMLOCK_TOKEN.
 /// The token is greater than that of every earlier holder.
+///
+/// Locks are not reentrant. While an enclosing run, lead or cron holds the same lock, a run fails at
+/// once with the status of -E. It finds the enclosing runs in QUORUMLOCK_ENCLOSING, and confirms
+/// them on the servers. A -s inside a -s enters, or fails at once if a writer is waiting.
 #[derive(Args, Debug)]
 #[command(after_long_help = format!("{STATUSES}\n\n{PROCESSES}"), after_help = STATUSES)]
 #[command(mut_arg("command", |arg| arg.required(false).required_unless_present("script")))]
@@ -61,7 +65,7 @@ pub(crate) struct Run {
     /// If the command is running on another machine, this run waits for it. It takes over if that
     /// run fails, and skips if it succeeds, even after the period has ended. Shortening TIME does
     /// not shorten an existing record; a warning is printed while that record outlasts the new
-    /// period.
+    /// period. Readers of the lock never count as a run of the command.
     ///
     /// On SQLite, this option doubles a command's disk writes. If dozens of such commands start
     /// together, pass --ttl 30s.
@@ -74,39 +78,42 @@ pub(crate) struct Run {
     /// not set.
     #[arg(long, value_name = "NUMBER", group = "mode")]
     pub(crate) permits: Option<usize>,
-    /// Share a read/write lock with other readers; this does not exclude a plain run of NAME
+    /// Share the lock with other readers; every other holder of NAME is a writer, and has it alone
     ///
-    /// Up to 64 readers run at a time. They enter one by one, so even -n waits for up to 1 s.
-    /// QUORUMLOCK_TOKEN is not set.
-    #[arg(long, group = "mode")]
-    pub(crate) read: bool,
-    /// Hold a read/write lock exclusively; this does not exclude a plain run of NAME
-    #[arg(long, group = "mode")]
-    pub(crate) write: bool,
+    /// A reader waits for the current writer, and for those that are already waiting.
+    ///
+    /// QUORUMLOCK_TOKEN is not set. The command receives QUORUMLOCK_SHARED_TOKEN instead, which is
+    /// greater than the token of every earlier writer, and less than that of every later one. To
+    /// reject earlier writers, raise their fence to it before reading. Never write with it, because
+    /// other readers can have the same token.
+    #[arg(short, long, conflicts_with_all = ["permits", "exclusive"])]
+    pub(crate) shared: bool,
     /// Run SCRIPT with $SHELL, or /bin/sh, instead of a command, as flock -c does
     #[arg(short = 'c', long = "command", value_name = "SCRIPT", conflicts_with = "command")]
     script: Option<OsString>,
-    /// Take the plain, exclusive lock; this is the default, and is accepted for flock's sake
-    #[arg(short = 'x', short_alias = 'e', long, conflicts_with_all = ["permits", "read", "write"])]
+    /// Hold the lock alone, as a writer; this is the default, and is accepted for flock's sake
+    #[arg(short = 'x', short_alias = 'e', long, conflicts_with = "permits")]
     exclusive: bool,
     /// Ignored, because the command inherits no file descriptor for the lock
     #[arg(short = 'o', long, hide = true)]
     close: bool,
-    /// Refused, because flock's shared lock has no equivalent that a plain run would respect
-    #[arg(short, long, hide = true)]
-    shared: bool,
     #[command(flatten)]
     pub(crate) task: Task,
 }
 
-const SHARED: &str = "-s is not supported, because a shared run would not exclude a plain run of the \
-    same name; pass --read here, and --write to every run that must be exclusive";
+/// Explains why `job`, which is a subcommand or an option, cannot be combined with `-s`.
+fn refuse_shared(job: &str) -> String {
+    format!(
+        "{job} cannot take -s, because its lock keeps replicas from running together; give the job its \
+         own name, and read inside it: quorumlock cron backup … -- quorumlock run -s db -- …"
+    )
+}
 
 impl Run {
     /// Translates the options that come from flock.
-    pub(crate) fn without_flock_options(mut self) -> Result<Self, &'static str> {
-        if self.shared {
-            return Err(SHARED);
+    pub(crate) fn without_flock_options(mut self) -> Result<Self, String> {
+        if self.shared && self.once_per.is_some() {
+            return Err(refuse_shared("--once-per"));
         }
         if let Some(script) = self.script.take() {
             let shell = env::var_os("SHELL").filter(|shell| !shell.is_empty());
@@ -205,6 +212,9 @@ pub(crate) struct Cron {
     /// the command. The times do not include --jitter.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) next: Option<u16>,
+    /// Refused with advice, because readers would run the job together
+    #[arg(short, long, hide = true)]
+    shared: bool,
     #[command(flatten)]
     pub(crate) hold: Hold,
     /// Name of the job and its lock
@@ -218,6 +228,10 @@ pub(crate) struct Cron {
 }
 
 impl Cron {
+    pub(crate) fn check_exclusive(&self) -> Result<(), String> {
+        if self.shared { Err(refuse_shared("cron")) } else { Ok(()) }
+    }
+
     pub(crate) fn zone(&self) -> &str {
         self.tz.as_deref().unwrap_or("UTC")
     }
@@ -264,6 +278,7 @@ pub(crate) struct Watch {
     pub(crate) ttl_ns: u64,
     pub(crate) until_ns: u64,
     pub(crate) max_hold_ns: u64,
+    pub(crate) claim: String,
     #[arg(required = true)]
     pub(crate) command: Vec<OsString>,
 }

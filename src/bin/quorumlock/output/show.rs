@@ -121,8 +121,20 @@ pub(crate) fn printable(text: &str) -> String {
 }
 
 /// Names a holder in a sentence. Keys that other programs write, such as `etcdctl lock`, have no identity.
-pub(crate) fn holder_name(holder: &Holder) -> &str {
+fn holder_name(holder: &Holder) -> &str {
     if holder.identity().is_empty() { "an unidentified client" } else { holder.identity() }
+}
+
+/// Describes a whole lock by one of its holders.
+pub(crate) fn held_by(holder: &Holder) -> String {
+    let readers = if holder.is_reader() { "readers, including " } else { "" };
+    format!("held by {readers}{}", holder_name(holder))
+}
+
+/// Names one holder in a sentence about that acquisition alone.
+pub(crate) fn printable_holder(holder: &Holder) -> String {
+    let reader = if holder.is_reader() { "the reader " } else { "" };
+    format!("{reader}{}", printable(holder_name(holder)))
 }
 
 fn shortened(text: &str, limit: usize) -> String {

@@ -7,6 +7,7 @@ use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 
 use super::{
+    claims::Claim,
     deadlines::Limits,
     drain::Drain,
     protocol::{Report, Request},
@@ -41,26 +42,40 @@ pub(crate) struct Job {
     end: Option<End>,
 }
 
-/// What the command learns about its lock from the environment.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Exports {
-    pub(crate) token: Option<FencingToken>,
+/// What an acquisition provides besides the lock.
+#[derive(Clone, Copy)]
+pub(crate) enum Grant {
+    Unfenced,
+    Token(FencingToken),
+    /// Readers' tokens can be equal. A script that fences its writes must therefore not find one in
+    /// the variable for a writer's token.
+    SharedToken(FencingToken),
     /// The number of a semaphore's permit, from 1.
-    pub(crate) permit: Option<usize>,
+    Permit(usize),
+}
+
+/// What the command learns about its lock from the environment.
+#[derive(Clone, Copy)]
+pub(crate) struct Exports {
+    pub(crate) grant: Grant,
+    pub(crate) claim: Claim,
     /// The time of a cron occurrence, in Unix seconds.
     pub(crate) scheduled_at: Option<u64>,
 }
 
 impl Exports {
+    const TOKEN: &str = "QUORUMLOCK_TOKEN";
+    const SHARED_TOKEN: &str = "QUORUMLOCK_SHARED_TOKEN";
+    const PERMIT: &str = "QUORUMLOCK_PERMIT";
+
     /// An inherited token or permit belongs to another lock, and is therefore removed.
     fn apply(self, command: &mut Command) {
-        match self.token {
-            Some(token) => command.env("QUORUMLOCK_TOKEN", token.to_string()),
-            None => command.env_remove("QUORUMLOCK_TOKEN"),
-        };
-        match self.permit {
-            Some(permit) => command.env("QUORUMLOCK_PERMIT", permit.to_string()),
-            None => command.env_remove("QUORUMLOCK_PERMIT"),
+        command.env_remove(Self::TOKEN).env_remove(Self::SHARED_TOKEN).env_remove(Self::PERMIT);
+        match self.grant {
+            Grant::Unfenced => &mut *command,
+            Grant::Token(token) => command.env(Self::TOKEN, token.to_string()),
+            Grant::SharedToken(token) => command.env(Self::SHARED_TOKEN, token.to_string()),
+            Grant::Permit(permit) => command.env(Self::PERMIT, permit.to_string()),
         };
         if let Some(at) = self.scheduled_at {
             command.env("QUORUMLOCK_SCHEDULED_AT", at.to_string());
@@ -88,7 +103,8 @@ impl Job {
             if task.hold.single_child {
                 watcher.arg("--single-child");
             }
-            watcher.args(times).arg("--").args(&task.command).env("QUORUMLOCK_NAME", &task.name);
+            watcher.args(times).arg(exports.claim.to_string()).arg("--").args(&task.command);
+            watcher.env("QUORUMLOCK_NAME", &task.name);
             exports.apply(watcher);
         };
         let watched = Watched::start(configure).map_err(|error| {

@@ -13,13 +13,22 @@ use std::{
     process::{self, Child, Command},
 };
 
-use super::program::{check_program, explain_failed_start, is_foreign_binary, own_command};
+use super::{
+    claims::Claim,
+    program::{check_program, explain_failed_start, is_foreign_binary, own_command},
+};
 use crate::{args::Exec, exit::End, output::failure::Failure};
 
-pub(super) fn spawn(program: &OsStr, arguments: &[OsString], stdin: &OwnedFd) -> io::Result<Child> {
+pub(super) fn spawn(
+    program: &OsStr,
+    arguments: &[OsString],
+    stdin: &OwnedFd,
+    claim: Claim,
+) -> io::Result<Child> {
     check_program(program)?;
     let mut launcher = own_command("exec")?;
     launcher.arg(process::id().to_string()).arg("--").arg(program).args(arguments);
+    claim.export(&mut launcher);
     launcher.stdin(stdin.try_clone()?).spawn()
 }
 

@@ -6,6 +6,7 @@ mod terminal;
 mod signals;
 mod protocol;
 mod scope;
+mod claims;
 mod watcher;
 mod watcher_handle;
 mod drain;
@@ -16,11 +17,11 @@ mod launcher;
 mod witness;
 
 pub(crate) use self::{
-    job::{Exports, Job},
+    claims::Claim,
+    job::{Exports, Grant, Job},
     launcher::exec,
     program::check_command,
     signals::{Signals, exit_by_interrupt, not_ignored},
-    tree::is_ancestor,
     watcher::watch,
     witness::{Witness, witness},
 };

@@ -24,6 +24,7 @@ use tokio::{
 };
 
 use super::{
+    claims::Claim,
     deadlines::Limits,
     launcher,
     program::explain_failed_start,
@@ -75,7 +76,7 @@ pub(crate) async fn watch(arguments: Watch) -> io::Result<End> {
     let (channel, stdin) = Channel::to_parent()?;
 
     let mut watcher = Watcher::new(channel, &arguments);
-    watcher.start(&arguments.command, &stdin);
+    watcher.start(&arguments.command, &stdin, arguments.claim.parse().map_err(io::Error::other)?);
     drop(stdin);
 
     let mut has_parent_exited = false;
@@ -135,7 +136,7 @@ impl Watcher {
     }
 
     /// Starts the command, unless its termination is already due.
-    fn start(&mut self, command: &[OsString], stdin: &OwnedFd) {
+    fn start(&mut self, command: &[OsString], stdin: &OwnedFd, claim: Claim) {
         if clock::now() >= self.limits.term_at() {
             return self.scope.leave();
         }
@@ -143,7 +144,7 @@ impl Watcher {
             return self.scope.leave();
         };
 
-        match launcher::spawn(program, arguments, stdin) {
+        match launcher::spawn(program, arguments, stdin, claim) {
             Ok(child) => {
                 self.scope.command_started();
                 self.command = Some(Pid::from_child(&child));

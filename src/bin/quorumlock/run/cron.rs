@@ -9,12 +9,12 @@ use futures::FutureExt;
 use quorumlock::{AcquireError, FencedGuard, Locker, Schedule};
 use tokio::sync::{Mutex, Notify};
 
-use super::{mode::Mode, outage, preview, session::Session};
+use super::{mode::Mode, nesting::Claimant, outage, preview, session::Session};
 use crate::{
     args::{Cron, Task},
     exit::End,
     output::failure::{Failure, note},
-    process::{Exports, Job, Signals, Witness, check_command},
+    process::{Exports, Grant, Job, Signals, Witness, check_command},
     run::wait::Wait,
     settings::servers::Fleet,
 };
@@ -56,6 +56,7 @@ pub(crate) async fn cron(fleet: &Fleet, cron: Cron) -> Result<End, Failure> {
     let runner = Runner {
         task: &task,
         locker: &session.locker,
+        claimant: &session.claimant,
         drain: cron.drain,
         state,
         due: Notify::new(),
@@ -79,6 +80,7 @@ pub(crate) async fn cron(fleet: &Fleet, cron: Cron) -> Result<End, Failure> {
 struct Runner<'a> {
     task: &'a Task,
     locker: &'a Locker,
+    claimant: &'a Claimant,
     drain: Option<Duration>,
     /// Held by `run` and `between_runs` in turn.
     state: Mutex<State<'a>>,
@@ -132,7 +134,11 @@ impl Runner<'_> {
         let at = at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
         // The job is stored in the shared state, because a lost lock cancels this future while the
         // command is still running.
-        let exports = Exports { token: Some(lock.token()), permit: None, scheduled_at: Some(at) };
+        let exports = Exports {
+            grant: Grant::Token(lock.token()),
+            claim: self.claimant.claim(lock),
+            scheduled_at: Some(at),
+        };
         let end = match Job::start(self.task, self.locker, lock, exports) {
             Ok(job) => slot.insert(job.with_drain(self.drain)).ended(Some(lock), signals).await,
             Err(end) => end,

@@ -1,36 +1,23 @@
 //! Acquires the kind of lock that the options select.
 
-use std::time::Duration;
-
-use quorumlock::{AcquireError, FencedGuard, FencingToken, LockGuard, LockOptions, Locker};
+use quorumlock::{AcquireError, LockGuard, LockOptions, Locker};
 
 use super::wait::{Wait, is_undone};
-use crate::args::Run;
-
-/// Readers enter one at a time, so even `-n` must wait for those ahead of it.
-const MIN_READ_WAIT: Duration = Duration::from_secs(1);
+use crate::{args::Run, process::Grant};
 
 /// The kind of lock under which a command runs.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
     Exclusive,
+    Shared,
     Permits(usize),
-    Read,
-    Write,
 }
 
 impl Mode {
-    /// Returns the number of a permit, whose lock is named `NAME#NUMBER`.
-    pub(super) fn permit_of(self, lock: &LockGuard) -> Option<usize> {
-        let Self::Permits(_) = self else { return None };
-        lock.resource().rsplit_once('#')?.1.parse().ok()
-    }
-
     pub(super) fn of(run: &Run) -> Self {
         match run.permits {
             Some(permits) => Self::Permits(permits),
-            None if run.read => Self::Read,
-            None if run.write => Self::Write,
+            None if run.shared => Self::Shared,
             None => Self::Exclusive,
         }
     }
@@ -42,7 +29,7 @@ pub(super) async fn acquire(
     name: &str,
     mode: Mode,
     wait: Wait,
-) -> Result<(LockGuard, Option<FencingToken>), AcquireError> {
+) -> Result<(LockGuard, Grant), AcquireError> {
     let attempt = async || acquire_once(locker, name, mode, wait).await;
     match wait.outlast_busy_file(locker, &attempt).await {
         Err(error) if error.is_no_quorum() && !wait.for_quarantine().is_zero() => {
@@ -61,20 +48,28 @@ async fn acquire_once(
     name: &str,
     mode: Mode,
     wait: Wait,
-) -> Result<(LockGuard, Option<FencingToken>), AcquireError> {
-    let min_wait = if matches!(mode, Mode::Read) { MIN_READ_WAIT } else { Duration::ZERO };
-    let locker =
-        locker.with_options(LockOptions::new().wait_timeout(wait.for_lock().max(min_wait)));
-
-    Ok(match mode {
-        Mode::Exclusive => with_token(locker.acquire_fenced(name).await?),
-        Mode::Permits(permits) => (locker.permit(name, permits).await?, None),
-        Mode::Read => (locker.acquire_shared(name).await?, None),
-        Mode::Write => with_token(locker.acquire_fenced(name).await?),
-    })
+) -> Result<(LockGuard, Grant), AcquireError> {
+    let locker = locker.with_options(LockOptions::new().wait_timeout(wait.for_lock()));
+    match mode {
+        Mode::Exclusive => {
+            let writer = locker.acquire_fenced(name).await?;
+            let grant = Grant::Token(writer.token());
+            Ok((writer.into(), grant))
+        }
+        Mode::Shared => {
+            let reader = locker.acquire_shared_fenced(name).await?;
+            let grant = Grant::SharedToken(reader.token());
+            Ok((reader.into(), grant))
+        }
+        Mode::Permits(permits) => {
+            let permit = locker.permit(name, permits).await?;
+            let grant = permit_number(&permit).map_or(Grant::Unfenced, Grant::Permit);
+            Ok((permit, grant))
+        }
+    }
 }
 
-fn with_token(lock: FencedGuard) -> (LockGuard, Option<FencingToken>) {
-    let token = lock.token();
-    (lock.into(), Some(token))
+/// The lock of a permit is named `NAME#NUMBER`.
+fn permit_number(permit: &LockGuard) -> Option<usize> {
+    permit.resource().rsplit_once('#')?.1.parse().ok()
 }

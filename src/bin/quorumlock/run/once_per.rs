@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use quorumlock::{AcquireError, LockGuard, Locker, Once, OnceError, OptionsError};
+use quorumlock::{AcquireError, LockGuard, LockOptions, Locker, Once, OnceError, OptionsError};
 use tokio::{
     sync::{Mutex, oneshot},
     time::sleep,
 };
 
 use super::{
-    messages::{announce_wait, report_missing_quorum, report_skip},
+    messages::{announce_wait, report_job_wait, report_skip},
     mode::Mode,
     session::Session,
     wait::{Wait, denied, is_denied, no_quorum, node_states, wait_for_late_release},
@@ -21,7 +21,7 @@ use crate::{
         failure::{Failure, note},
         verbose::note_progress,
     },
-    process::{Exports, Job, Signals},
+    process::{Exports, Grant, Job, Signals},
 };
 
 /// How often `--once-per` retries while the job is running elsewhere or there is no quorum.
@@ -35,6 +35,8 @@ impl Session<'_> {
     /// that run may fail.
     pub(super) async fn once_per(&mut self, period: Duration, wait: Wait) -> Result<End, Failure> {
         let called = clock::now();
+        self.check_nesting(wait, Mode::Exclusive).await?;
+
         let mut was_ready = None;
         // The time since `called`, updated after each wait. If another run has succeeded in that time,
         // the next attempt skips the command, even if `period` has already passed.
@@ -60,7 +62,7 @@ impl Session<'_> {
 
             let is_ready = self.locker.is_ready();
             if was_ready.replace(is_ready) != Some(is_ready) {
-                announce_wait(&self.locker, &self.task.name, note_progress).await;
+                announce_wait(&self.locker, &self.task.name, Mode::Exclusive, note_progress).await;
             }
             tokio::select! {
                 () = sleep(left.min(RETRY_INTERVAL)) => {}
@@ -122,7 +124,9 @@ impl Session<'_> {
         waited: Duration,
         started_job: &mut Option<Job>,
     ) -> Result<OnceResult, Failure> {
-        let Self { locker, signals, task, outage, .. } = self;
+        let Self { locker, signals, task, outage, claimant, .. } = self;
+        // The library waits for readers, and must not start the full wait again in each attempt.
+        let locker = &locker.with_options(LockOptions::new().wait_timeout(wait.for_lock()));
         // The two futures below need the signals one after the other, so they share a mutex.
         let shared_signals = Mutex::new(&mut *signals);
         // Nothing is sent on this channel. Dropping the sender announces the command's start.
@@ -134,7 +138,7 @@ impl Session<'_> {
             let mut signals = shared_signals.lock().await;
             tokio::select! {
                 reason = abort_reason(locker, &task.name, wait, &mut signals, command_starts) => reason,
-                never = report_missing_quorum(locker) => never,
+                never = report_job_wait(locker, &task.name) => never,
                 never = outage.report(locker, &task.name) => never,
             }
         };
@@ -143,7 +147,9 @@ impl Session<'_> {
         let run_command = async |lock: &mut LockGuard| {
             drop(start_sender);
             let mut signals = shared_signals.lock().await;
-            let job = started_job.insert(Job::start(task, locker, lock, Exports::default())?);
+            let exports =
+                Exports { grant: Grant::Unfenced, claim: claimant.claim(lock), scheduled_at: None };
+            let job = started_job.insert(Job::start(task, locker, lock, exports)?);
             let end = job.ended(Some(lock), &mut signals).await;
             match job.interruption(&mut signals) {
                 Some(signal) => Err(End::by(signal)),

@@ -65,6 +65,11 @@ impl Wait {
         Self { lock: deadline, quarantine: deadline, reconnect_until: deadline, busy: deadline }
     }
 
+    /// Keeps the deadlines for the servers, but does not wait for a holder.
+    pub(crate) fn without_queueing(self) -> Self {
+        Self { lock: Duration::ZERO, ..self }
+    }
+
     pub(crate) fn for_lock(self) -> Duration {
         self.lock.saturating_sub(clock::now())
     }

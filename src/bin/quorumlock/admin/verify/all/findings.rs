@@ -27,7 +27,7 @@ const FEATURES: [(Recipe, &str); 9] = [
     (Recipe::Run, "locks"),
     (Recipe::AcquireAll, "sets of locks"),
     (Recipe::Permits, "semaphores"),
-    (Recipe::ReadWrite, "read/write locks"),
+    (Recipe::ReadWrite, "readers and writers"),
     (Recipe::Election, "elections"),
     (Recipe::Tickets, "tickets"),
     (Recipe::Once, "one-off jobs"),

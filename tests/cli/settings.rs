@@ -50,7 +50,7 @@ fn raw_keys_need_a_filter_and_foreign_keys_are_not_freed() {
     let raw =
         |args: &[&str], code: i32| configured("raw_lock_keys = true", &server.url(), args, code);
     assert!(raw(&["who"], 64).contains("--prefix"));
-    assert!(raw(&["who", "--prefix", "app"], 0).contains("app:1  (unknown)  forever"));
+    assert!(raw(&["who", "--prefix", "app"], 0).contains("app:1  (unknown)  exclusive  forever"));
     assert!(raw(&["free", "-y", "app:1"], 64).contains("not written by quorumlock"));
     assert!(server.exists("app:1"));
 }

@@ -1,8 +1,8 @@
 //! The test suite for implementations of [`Store`].
 //!
 //! [`run`] checks the rules of the trait, and then runs the `Locker` cases that this crate's own
-//! backends pass: locks, waiting, jobs, elections, semaphores, tickets and shutdown. Enable the
-//! `conformance` feature in your `dev-dependencies`.
+//! backends pass: locks, waiting, readers, jobs, elections, semaphores, tickets and shutdown. Enable
+//! the `conformance` feature in your `dev-dependencies`.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread", start_paused = true)]

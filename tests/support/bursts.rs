@@ -4,7 +4,7 @@ use std::{convert::Infallible, error::Error, time::Duration};
 
 use futures::{StreamExt, future::join_all};
 use quorumlock::{
-    AcquireError, AllGuard, FencedGuard, JobError, LockGuard, LockOptions, Locker, Once, RunError,
+    AcquireError, AllGuard, JobError, LockGuard, LockOptions, Locker, Once, RunError,
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -111,9 +111,6 @@ impl Burst {
         let mut bursts = Vec::new();
         for call in Call::ALL {
             bursts.push(Self { call, names: Names::Held, calls });
-            // A writer acquires 65 locks.
-            let is_writer = matches!(call, Call::Write | Call::Downgrade);
-            let calls = if is_writer { calls / 32 } else { calls };
             bursts.push(Self { call, names: Names::New, calls });
         }
         bursts
@@ -231,11 +228,11 @@ fn granted<G>(result: Result<G, AcquireError>) -> Result<Option<G>, AcquireError
     }
 }
 
-/// Holds `name` as a lock, a semaphore and a write lock, until the result is dropped.
-async fn hold(locker: &Locker, name: &str) -> (LockGuard, AllGuard, FencedGuard) {
+/// Holds `name` as a lock and as a semaphore, until the result is dropped.
+async fn hold(locker: &Locker, name: &str) -> (LockGuard, AllGuard) {
     let lock = locker.acquire(name).await.unwrap();
     let permits = locker.permits(name, PERMITS, PERMITS).await.unwrap();
-    (lock, permits, locker.acquire_fenced(name).await.unwrap())
+    (lock, permits)
 }
 
 async fn sample_validity(guard: &LockGuard, least: &mut Duration) -> Infallible {

@@ -70,9 +70,6 @@ async fn each_permit_shows_its_own_caller(cx: &Context) {
         permit.release().await.unwrap();
     });
     join_all(calls).await;
-
-    let _writer = locker.with_identity("writer").acquire_fenced("catalog").await.unwrap();
-    assert_eq!(identity_of(&locker, "catalog#write").await, "writer");
 }
 
 async fn resumed_lock_has_the_identity_of_its_receiver(cx: &Context) {

@@ -1,4 +1,4 @@
-//! Semaphores and read/write locks under long holds, frozen waiters and zero timeouts.
+//! Semaphores and readers under long holds, frozen waiters and zero timeouts.
 
 use std::{sync::mpsc, thread, time::Duration};
 
@@ -6,9 +6,9 @@ use futures::future::{join_all, try_join_all};
 use tokio::time::timeout;
 
 use crate::{
-    LockOptions, Locker,
+    LockGuard, LockOptions, Locker,
     conformance::{
-        context::{Context, LIMIT, LONG_TTL, SECOND, eventually},
+        context::{Context, LIMIT, LONG_TTL, SECOND, assert_acquirable, eventually},
         runner::{Case, cases},
     },
 };
@@ -18,7 +18,7 @@ pub(super) const CASES: &[Case] = cases![
     concurrent_tries_take_every_free_permit,
     workers_find_the_permits_that_are_not_held_for_long,
     readers_and_writers_need_no_timeout,
-    errors_name_the_cause,
+    many_readers_enter_and_errors_name_them,
 ];
 
 fn without_waiting(locker: &Locker) -> Locker {
@@ -105,23 +105,26 @@ async fn readers_and_writers_need_no_timeout(cx: &Context) {
     assert!(b.acquire_shared("written0").await.unwrap_err().is_contended());
 }
 
-async fn errors_name_the_cause(cx: &Context) {
+async fn many_readers_enter_and_errors_name_them(cx: &Context) {
+    /// The most readers that every backend admits.
+    const READERS: usize = 64;
+
     let (a, b) = cx.long_ttl_pair().await;
-    let _readers = try_join_all((0..64).map(|_| a.acquire_shared("lock"))).await.unwrap();
-    let a = without_waiting(&a);
-    let b = without_waiting(&b);
-    // The previous call releases the gate in the background.
-    for (locker, is_write, cause) in
-        [(&b, false, "64 readers"), (&a, true, "cannot be upgraded"), (&b, true, "held by readers")]
+    let a = a.with_identity("pod-7");
+    let readers = try_join_all((0..READERS).map(|_| a.acquire_shared("lock"))).await.unwrap();
+    assert_eq!(b.holders_of(["lock"]).await.unwrap().len(), READERS);
+
+    // The error omits the holder if a slow server delays its read.
+    for (locker, cause) in
+        [(&a, "readers, including this client"), (&b, "readers, including pod-7")]
     {
+        let impatient = locker.with_options(LockOptions::new().wait_timeout(SECOND / 2));
         eventually(cause, async || {
-            let error = if is_write {
-                locker.acquire_fenced("lock").await.err()
-            } else {
-                locker.acquire_shared("lock").await.err()
-            };
-            error.unwrap().to_string().contains(cause)
+            impatient.acquire("lock").await.unwrap_err().to_string().contains(cause)
         })
         .await;
     }
+
+    try_join_all(readers.into_iter().map(LockGuard::release)).await.unwrap();
+    assert_acquirable(&b, "lock").await;
 }

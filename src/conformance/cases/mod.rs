@@ -1,6 +1,7 @@
 //! The cases that every backend must pass through `Locker`.
 
 mod locks;
+mod readers;
 mod recipes;
 mod partitions;
 mod revocation;
@@ -24,6 +25,7 @@ pub fn basic_cases() -> Vec<Case> {
         partitions::CASES,
         revocation::CASES,
         locks::CASES,
+        readers::CASES,
         recipes::CASES,
         service::CASES,
         admin::CASES,

@@ -35,8 +35,6 @@ pub(super) const CASES: &[Case] = cases![
     permits_are_limited,
     many_waiters_share_the_permits,
     sets_of_permits_do_not_deadlock,
-    readers_share_and_writers_exclude,
-    downgrade_admits_readers_but_no_writer,
     jittered_occurrences_run_once_with_their_scheduled_time,
     acquire_all_in_opposite_orders_does_not_deadlock,
     failed_acquire_all_keeps_no_lock,
@@ -174,18 +172,6 @@ async fn sets_of_permits_do_not_deadlock(cx: &Context) {
     assert!(!a.permits("pool", 5, 6).await.unwrap_err().is_retryable());
 }
 
-async fn downgrade_admits_readers_but_no_writer(cx: &Context) {
-    let (a, b) = cx.long_ttl_pair().await;
-    let writer = a.acquire_fenced("rw").await.unwrap();
-    let (reader, other_reader) = tokio::join!(a.downgrade(writer), b.acquire_shared("rw"));
-    other_reader.unwrap().release().await.unwrap();
-
-    let mut next_writer = pin!(b.acquire_fenced("rw"));
-    assert_waits(&mut next_writer).await;
-    reader.unwrap().release().await.unwrap();
-    next_writer.await.unwrap().release().await.unwrap();
-}
-
 async fn jittered_occurrences_run_once_with_their_scheduled_time(cx: &Context) {
     let (a, b) = cx.pair().await;
     let starts = RefCell::new(Vec::new());
@@ -204,28 +190,6 @@ async fn jittered_occurrences_run_once_with_their_scheduled_time(cx: &Context) {
         starts[0] < starts[1] && starts.iter().all(|at| at % TTL.as_millis() == 0),
         "{starts:?}"
     );
-}
-
-async fn readers_share_and_writers_exclude(cx: &Context) {
-    let (a, b) = cx.long_ttl_pair().await;
-    let readers = [a.acquire_shared("rw").await.unwrap(), b.acquire_shared("rw").await.unwrap()];
-    eventually("a free gate", async || b.holder("rw#write").await == Ok(None)).await;
-
-    let mut writer = pin!(a.acquire_fenced("rw"));
-    while b.holder("rw#write").await.ok().flatten().is_none() {
-        assert_waits(&mut writer).await;
-    }
-    let mut late_reader = pin!(b.acquire_shared("rw"));
-    assert_waits(&mut late_reader).await;
-
-    drop(readers);
-    let writer = writer.await.unwrap();
-    assert_waits(&mut late_reader).await;
-
-    let token = writer.token();
-    drop(writer);
-    drop(late_reader.await.unwrap());
-    assert!(b.acquire_fenced("rw").await.unwrap().token() > token);
 }
 
 async fn acquire_all_in_opposite_orders_does_not_deadlock(cx: &Context) {

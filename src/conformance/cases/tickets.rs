@@ -19,7 +19,7 @@ pub(super) const CASES: &[Case] = cases![
     expired_or_freed_ticket_is_gone,
     foreign_ticket_changes_nothing,
     invalid_or_lost_detach_fails,
-    permits_and_readers_can_be_detached,
+    permit_can_be_detached,
 ];
 
 async fn detach(locker: &Locker, keep_for: Duration) -> Ticket {
@@ -113,15 +113,10 @@ async fn invalid_or_lost_detach_fails(cx: &Context) {
     assert!(!b.holder("lock").await.unwrap().unwrap().is_detached());
 }
 
-async fn permits_and_readers_can_be_detached(cx: &Context) {
+async fn permit_can_be_detached(cx: &Context) {
     let (a, b) = cx.long_ttl_pair().await;
-    let permit = a.permit("pool", 1).await.unwrap().detach(HOUR).await.unwrap();
-    let reader = a.acquire_shared("file").await.unwrap().detach(HOUR).await.unwrap();
+    let ticket = a.permit("pool", 1).await.unwrap().detach(HOUR).await.unwrap();
     assert!(b.try_permit("pool", 1).await.unwrap_err().is_contended());
-    let mut writer = pin!(b.acquire_fenced("file"));
-    assert_waits(&mut writer).await;
-    for ticket in [permit, reader] {
-        a.resume(&ticket).await.unwrap().release().await.unwrap();
-    }
-    drop((writer.await.unwrap(), b.permit("pool", 1).await.unwrap()));
+    a.resume(&ticket).await.unwrap().release().await.unwrap();
+    drop(b.permit("pool", 1).await.unwrap());
 }

@@ -73,6 +73,11 @@ impl RedisBank {
         format!("{}:account:{account}", self.ledger)
     }
 
+    async fn inspect_accounts(&self) -> Option<Accounts> {
+        let keys = (0..ACCOUNTS).map(|account| self.key(account));
+        decode_all(&self.command::<Vec<_>>("MGET", keys.collect()).await?)
+    }
+
     async fn read_accounts(&self) -> Option<Accounts> {
         let keys = (0..ACCOUNTS).map(|account| self.key(account)).chain([TRAP.to_owned()]);
         let mut values: Vec<Option<String>> = self.command("MGET", keys.collect()).await?;
@@ -87,8 +92,7 @@ impl RedisBank {
             trap = self.command("GET", vec![TRAP.to_owned()]).await?;
         }
 
-        let accounts = values.iter().map(|value| value.as_deref().map_or_default(decode));
-        accounts.collect::<Vec<_>>().try_into().ok()
+        decode_all(&values)
     }
 
     async fn write_accounts(&self, changes: [(usize, Account); 2], token: FencingToken) -> Stored {
@@ -109,6 +113,10 @@ impl Bank for RedisBank {
         self.read_accounts().boxed_local()
     }
 
+    fn inspect(&self) -> LocalBoxFuture<'_, Option<Accounts>> {
+        self.inspect_accounts().boxed_local()
+    }
+
     fn write(
         &self,
         changes: [(usize, Account); 2],
@@ -125,6 +133,11 @@ fn encode(Account { balance, journal }: &Account) -> String {
 fn decode(value: &str) -> Account {
     let (balance, journal) = value.split_once(' ').unwrap();
     Account { balance: balance.parse().unwrap(), journal: journal.to_owned() }
+}
+
+fn decode_all(values: &[Option<String>]) -> Option<Accounts> {
+    let accounts = values.iter().map(|value| value.as_deref().map_or_default(decode));
+    accounts.collect::<Vec<_>>().try_into().ok()
 }
 
 fn stored<T>(result: &Result<T, WriteError>) -> Stored {

@@ -86,29 +86,13 @@ pub(crate) fn main(beside: impl AsyncFnOnce(Start)) -> ExitCode {
     // Like most services, so that the client renews on its I/O thread.
     let runtime = runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     runtime.unwrap().block_on(async {
-        let needs_upgrade_step = role.is_released && supports_existing_fleet(&nodes);
-        let mut builder = builder(nodes, role.plan.setting);
-        if needs_upgrade_step {
-            builder = builder.existing_fleet();
-        }
-        // The changelog also requires this of the previous release, whose workload omits it.
-        if role.is_released && matches!(role.plan.setting, Setting::LongTtl | Setting::ShortTtl) {
-            builder = builder.max_ttl(role.plan.ttl);
-        }
+        let builder = builder(nodes, role.plan.setting);
         tokio::select! {
             () = workload::run(builder, role.clone(), host, commands) => {}
             _ = join(monitor, beside(start)) => {}
         }
     });
     ExitCode::SUCCESS
-}
-
-/// On these backends, the changelog requires that option of the previous release's clients.
-fn supports_existing_fleet(nodes: &Nodes) -> bool {
-    match nodes {
-        Nodes::Urls(urls) => urls.starts_with("redis") || urls.starts_with("postgres:"),
-        Nodes::Named(_) => true,
-    }
 }
 
 fn builder(nodes: Nodes, setting: Setting) -> LockerBuilder {

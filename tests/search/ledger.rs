@@ -7,7 +7,7 @@ use quorumlock::{
     FencingToken,
     conformance::chaos::{
         self, Account, Audit, Event, History, Id, Plan, Recipe, Rule, STALE_WRITE, Stored,
-        workload::{Accounts, Bank, Dice, MemoryBank, transfer},
+        workload::{Accounts, Bank, Dice, MemoryBank, read_twice, transfer},
     },
 };
 use tokio::time::sleep;
@@ -59,6 +59,19 @@ async fn claim_stops_a_stale_write_between_the_next_read_and_write() {
     assert_eq!(futures::join!(old, new), (Some(Stored::Stale), Some(Stored::Yes)));
 }
 
+#[tokio::test(start_paused = true)]
+async fn reader_stops_an_earlier_writer_and_notices_a_later_one() {
+    const READER: FencingToken = FencingToken::new(2);
+    let dice = Dice::new(0);
+    for (writer, stored, noticed) in [(1, Stored::Stale, vec![]), (3, Stored::Yes, vec![TRANSFER])]
+    {
+        let bank = MemoryBank::default();
+        let write = transfer(&bank, FencingToken::new(writer), TRANSFER, &dice, sleep(SECOND));
+        let read = read_twice(&bank, READER, sleep(2 * SECOND));
+        assert_eq!(futures::join!(write, read), (Some(stored), Some(noticed)));
+    }
+}
+
 /// Accepts every token.
 #[derive(Default)]
 struct Unfenced(MemoryBank);
@@ -93,7 +106,10 @@ async fn run_under_forced_releases(bank: Rc<dyn Bank>) -> History {
 
 fn violations(history: &History) -> Vec<Rule> {
     let findings = chaos::check(history).into_iter();
-    findings.filter(|finding| finding.excuse.is_none()).map(|finding| finding.rule).collect()
+    let unexcused = findings.filter(|finding| finding.excuse.is_none());
+    let mut rules: Vec<_> = unexcused.map(|finding| finding.rule).collect();
+    rules.dedup();
+    rules
 }
 
 #[tokio::test(start_paused = true)]
@@ -101,6 +117,7 @@ async fn fence_protects_the_ledger_from_forced_releases() {
     let mut history = run_under_forced_releases(Rc::new(MemoryBank::default())).await;
     let audit = Audit::of(&history).unwrap();
     assert!(audit.rejected > 0 && audit.acknowledged > 10, "{audit:?}");
+    assert!(history.entries.iter().any(|entry| matches!(entry.event, Event::ReadTwice { .. })));
     assert_eq!(violations(&history), []);
 
     history.entries.retain(|entry| !matches!(entry.event, Event::Audited(_)));

@@ -12,9 +12,12 @@ use serde::{Deserialize, Serialize};
 /// Returns the changed entries, or `None` if the violation is impossible at that moment.
 type Plant = fn(&Site<'_>) -> Option<Vec<Entry>>;
 
-const KINDS: [(&str, Rule, Plant); 7] = [
+const KINDS: [(&str, Rule, Plant); 10] = [
     ("second holder", Rule::Exclusion, second_holder),
     ("repeated token", Rule::IncreasingTokens, repeated_token),
+    ("reader beside a writer", Rule::Exclusion, reader_beside_writer),
+    ("writer beside a reader", Rule::Exclusion, writer_beside_reader),
+    ("reader with a writer's token", Rule::IncreasingTokens, stale_reader_token),
     ("lock lost while valid", Rule::HolderSurvives, lost_lock),
     ("lock not renewed", Rule::HolderSurvives, expired_lock),
     ("repeated job", Rule::JobRunsOnce, repeated_job),
@@ -77,10 +80,11 @@ impl Rates {
     }
 }
 
-/// An exclusive hold that ended normally.
+/// A hold that ended normally.
 struct Hold<'a> {
     id: Id,
     lock: &'a str,
+    mode: Mode,
     from: Micros,
     to: Micros,
 }
@@ -89,12 +93,13 @@ fn kept_holds(history: &History) -> Vec<Hold<'_>> {
     let mut grants = BTreeMap::new();
     let mut holds = Vec::new();
     for entry in &history.entries {
-        if let Event::Granted { hold, lock, mode: Mode::Exclusive, .. } = &entry.event {
-            grants.insert(*hold, (&**lock, entry.at));
+        if let Event::Granted { hold, lock, mode, .. } = &entry.event {
+            grants.insert(*hold, (&**lock, *mode, entry.at));
         } else if let Event::Ended { hold: id, is_lost: false } = entry.event {
-            holds.extend(grants.get(&id).map(|&(lock, from)| Hold {
+            holds.extend(grants.get(&id).map(|&(lock, mode, from)| Hold {
                 id,
                 lock,
+                mode,
                 from,
                 to: entry.at,
             }));
@@ -117,9 +122,9 @@ impl Site<'_> {
         self.history.entries.iter().rev().skip_while(|entry| entry.at >= self.at)
     }
 
-    fn current_hold(&self) -> Option<&Hold<'_>> {
+    fn current_hold(&self, mode: Mode) -> Option<&Hold<'_>> {
         let holds = self.holds.iter().filter(|hold| hold.from < self.at && self.at < hold.to);
-        let holds: Vec<_> = holds.collect();
+        let holds: Vec<_> = holds.filter(|hold| hold.mode == mode).collect();
         if holds.is_empty() { None } else { Some(self.dice.pick(&holds)) }
     }
 
@@ -128,10 +133,10 @@ impl Site<'_> {
         self.past().map(|entry| entry.client).find(|client| ![0, other].contains(client))
     }
 
-    fn grant(&self, hold: Id, lock: &str) -> Event {
+    fn grant(&self, hold: Id, lock: &str, mode: Mode) -> Event {
         let until = self.at + micros(self.history.plan.ttl);
         let lock = lock.to_owned();
-        Event::Granted { hold, lock, mode: Mode::Exclusive, token: None, since: self.at, until }
+        Event::Granted { hold, lock, mode, token: None, since: self.at, until }
     }
 
     fn with(&self, client: ClientId, events: impl IntoIterator<Item = Event>) -> Vec<Entry> {
@@ -156,31 +161,61 @@ impl Site<'_> {
 }
 
 fn second_holder(site: &Site<'_>) -> Option<Vec<Entry>> {
-    let first = site.current_hold()?;
+    intruder(site, Mode::Exclusive, Mode::Exclusive)
+}
+
+fn reader_beside_writer(site: &Site<'_>) -> Option<Vec<Entry>> {
+    intruder(site, Mode::Exclusive, Mode::Read)
+}
+
+fn writer_beside_reader(site: &Site<'_>) -> Option<Vec<Entry>> {
+    intruder(site, Mode::Read, Mode::Exclusive)
+}
+
+/// Grants a lock in the mode `granted` while another client has it in the mode `held`.
+fn intruder(site: &Site<'_>, held: Mode, granted: Mode) -> Option<Vec<Entry>> {
+    let first = site.current_hold(held)?;
     let hold = (site.client_beside(first.id.0)?, u32::MAX);
-    Some(site.with(hold.0, [site.grant(hold, first.lock), Event::Ended { hold, is_lost: false }]))
+    let ended = Event::Ended { hold, is_lost: false };
+    Some(site.with(hold.0, [site.grant(hold, first.lock, granted), ended]))
 }
 
 fn repeated_token(site: &Site<'_>) -> Option<Vec<Entry>> {
+    repeat_token(site, Mode::Exclusive)
+}
+
+fn stale_reader_token(site: &Site<'_>) -> Option<Vec<Entry>> {
+    repeat_token(site, Mode::Read)
+}
+
+/// Gives the next holder in the mode `wanted` the token of its lock's previous writer.
+fn repeat_token(site: &Site<'_>, wanted: Mode) -> Option<Vec<Entry>> {
     let mut entries = site.history.entries.clone();
-    let mut tokens = BTreeMap::new();
+    let mut written = BTreeMap::new();
     for entry in &mut entries {
-        let Event::Granted { lock, token: Some(token), .. } = &mut entry.event else { continue };
-        let previous = tokens.insert(lock.clone(), *token);
-        if let (Some(previous), true) = (previous, entry.at >= site.at) {
-            *token = previous;
+        let Event::Granted { lock, mode, token: Some(token), .. } = &mut entry.event else {
+            continue;
+        };
+        if let Some(previous) = written.get(lock)
+            && *mode == wanted
+            && entry.at >= site.at
+        {
+            *token = *previous;
             return Some(entries);
+        }
+        if *mode == Mode::Exclusive {
+            written.insert(lock.clone(), *token);
         }
     }
     None
 }
 
 fn lost_lock(site: &Site<'_>) -> Option<Vec<Entry>> {
-    site.lose(site.current_hold()?.id, site.at)
+    site.lose(site.current_hold(Mode::Exclusive)?.id, site.at)
 }
 
 fn expired_lock(site: &Site<'_>) -> Option<Vec<Entry>> {
-    let current = site.current_hold()?;
+    let current = site.current_hold(Mode::Exclusive)?;
     let until = site.past().find_map(|entry| match entry.event {
         Event::Granted { hold, until, .. } | Event::Renewed { hold, until }
             if hold == current.id =>
@@ -198,7 +233,7 @@ fn repeated_job(site: &Site<'_>) -> Option<Vec<Entry>> {
     let hold = (site.client_beside(first.id.0)?, u32::MAX);
     let started = Event::JobStarted { hold, occurrence: 0 };
     let ended = Event::Ended { hold, is_lost: false };
-    Some(site.with(hold.0, [site.grant(hold, first.lock), started, ended]))
+    Some(site.with(hold.0, [site.grant(hold, first.lock, Mode::Exclusive), started, ended]))
 }
 
 fn ended_ticket(site: &Site<'_>) -> Option<Vec<Entry>> {

@@ -207,6 +207,9 @@ fn checker_reports_planted_violations() {
     for (kind, floor) in [
         ("second holder", 97),
         ("repeated token", 97),
+        ("reader beside a writer", 97),
+        ("writer beside a reader", 97),
+        ("reader with a writer's token", 97),
         ("lock lost while valid", 85),
         ("lock not renewed", 70),
         ("repeated job", 75),

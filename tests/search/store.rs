@@ -39,6 +39,9 @@ const FAULTS: [(&str, Layer); 10] = [
     ("slow writes", Layer::Network),
 ];
 
+/// Only schedules with readers have this fault, because each of their writes relies on an entry's age.
+const CLOCK_SET_BACK: &str = "clock set back";
+
 pub(crate) struct Store {
     pub(crate) processes: Processes,
     model: Model,
@@ -75,6 +78,16 @@ impl Store {
         stage.wait().await;
         self.model.fail_over();
         self.model.state().is_down = false;
+    }
+
+    /// Makes the store understate all ages, until its clock is corrected. That excuses nothing,
+    /// because the contract only requires a lower bound.
+    async fn set_clock_back(&self, stage: &Stage<'_>) {
+        let _fault = stage.begin(&[0], &[]);
+        let lag = stage.dice.pick(&[-1.0, -0.5]);
+        let drift = std::mem::replace(&mut self.model.state().drift, lag);
+        stage.wait().await;
+        self.model.state().drift = drift;
     }
 
     async fn inject_into_store(&self, name: &str, stage: &Stage<'_>) {
@@ -140,12 +153,14 @@ impl Deployment for Store {
     }
 
     fn faults(&self) -> Vec<(&'static str, Layer)> {
-        FAULTS.into()
+        let clock = self.plan.has_readers().then_some((CLOCK_SET_BACK, Layer::Server));
+        FAULTS.into_iter().chain(clock).collect()
     }
 
     fn inject<'a>(&'a self, name: &'a str, stage: &'a Stage<'a>) -> LocalBoxFuture<'a, ()> {
         let inject = async move {
             match name {
+                CLOCK_SET_BACK => self.set_clock_back(stage).await,
                 "failover" => self.fail_over(stage).await,
                 "failover without clients" => stage.without_clients(self.fail_over(stage)).await,
                 _ if FAULTS.contains(&(name, Layer::Server)) => {

@@ -196,11 +196,20 @@ pub enum Event {
         hold: Id,
         stored: Stored,
     },
+    /// A reader has read the accounts twice behind the fence, and `run_shared` has returned `Ok`.
+    ReadTwice {
+        hold: Id,
+        /// The transfers that only the second read found.
+        changed_by: Vec<Id>,
+    },
     /// The accounts after all clients have stopped.
     Audited(Vec<Account>),
     /// The operator begins to revoke the holder that it has found.
     Revoking {
         lock: String,
+        /// The holder's client, if the holder is a reader.
+        #[serde(default)]
+        reader: Option<ClientId>,
     },
     /// The operator begins a job command, which ends with `Returned`.
     Commanding(Call),
@@ -238,6 +247,7 @@ impl Event {
         | Self::JobSucceeded { hold }
         | Self::JobRecorded { hold }
         | Self::WriteDelayed { hold }
+        | Self::ReadTwice { hold, .. }
         | Self::Transferred { hold, .. }) = self
         else {
             return None;
@@ -281,6 +291,14 @@ impl Default for Account {
 impl Account {
     pub fn transfer_name((client, number): Id) -> String {
         format!("{client}.{number}")
+    }
+
+    /// Returns the transfers in the journal.
+    pub fn transfers(&self) -> impl Iterator<Item = Id> {
+        self.journal.split_whitespace().filter_map(|name| {
+            let (client, number) = name.split_once('.')?;
+            Some((client.parse().ok()?, number.parse().ok()?))
+        })
     }
 
     /// Returns the account after a transfer has added `amount` to it.

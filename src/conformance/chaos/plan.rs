@@ -50,6 +50,7 @@ pub enum Recipe {
     /// Dozens of locks that are held for several TTLs.
     ManyLocks,
     Permits,
+    /// Readers and every kind of writer on one name, and readers on the names of `Run` and `AcquireAll`.
     ReadWrite,
     Election,
     Tickets,
@@ -58,13 +59,15 @@ pub enum Recipe {
     Schedule,
     /// A job that only runs when an operator triggers it.
     Triggers,
-    /// Fenced transfers between accounts. It needs a bank, so only [`Plan::with_ledger`] adds it.
+    /// Fenced transfers between accounts, and fenced readers. It needs a bank, so only
+    /// [`Plan::with_ledger`] adds it.
     Ledger,
     Partitions,
-    /// A contended lock whose holders an operator revokes.
+    /// A contended lock whose readers and writers an operator revokes.
     Revocation,
     /// `permits` beside `permit`.
     PermitSets,
+    /// Writers that become readers, beside other readers.
     Downgrade,
 }
 
@@ -208,6 +211,13 @@ impl Plan {
     /// Whether the schedule runs the script of [`STALE_WRITE`] instead of random faults.
     pub fn is_stale_write(&self) -> bool {
         self.only_faults == [STALE_WRITE]
+    }
+
+    /// Whether a recipe has readers.
+    pub fn has_readers(&self) -> bool {
+        let with_readers =
+            [Recipe::ReadWrite, Recipe::Ledger, Recipe::Revocation, Recipe::Downgrade];
+        with_readers.iter().any(|recipe| self.recipes.contains(recipe))
     }
 
     /// Returns the full name of the recipe's [contended lock](Recipe::lock).

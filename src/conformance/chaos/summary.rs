@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 use super::{
     check::{Audit, Finding, failed_probes, is_audited},
     exposure,
-    history::{Call, Event, History, Micros, SECOND},
+    history::{Call, Event, History, Micros, Mode, SECOND},
     plan::{Plan, Recipe, Setting},
 };
 
 /// The outcomes that a long search must reach, as named in [`Summary::outcomes`].
-const EXPECTED: [&str; 36] = [
+const EXPECTED: [&str; 39] = [
     "Probe ok",
     "Probe unavailable",
     "Run ok",
@@ -26,6 +26,7 @@ const EXPECTED: [&str; 36] = [
     "Permits contended",
     "Permits cancelled",
     "ReadWrite ok",
+    "ReadWrite contended",
     "ReadWrite cancelled",
     "Election ok",
     "Tickets ok",
@@ -46,6 +47,8 @@ const EXPECTED: [&str; 36] = [
     "TriggerJob ok",
     "Schedule run",
     "Triggers run",
+    "reader granted",
+    "ledger read",
     "hold renewed",
     "hold lost",
     "hold ended",
@@ -155,7 +158,11 @@ impl Summary {
 
 /// Returns the key under which [`Summary::outcomes`] counts the event.
 fn outcome_name(plan: &Plan, event: &Event) -> Option<String> {
-    if let Event::Granted { lock, .. } = event {
+    if let Event::Granted { mode: Mode::Read, .. } = event {
+        Some("reader granted".to_owned())
+    } else if let Event::ReadTwice { .. } = event {
+        Some("ledger read".to_owned())
+    } else if let Event::Granted { lock, .. } = event {
         let job = [Recipe::Schedule, Recipe::Triggers]
             .into_iter()
             .find(|job| plan.lock(*job) == *lock)?;

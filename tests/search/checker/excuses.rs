@@ -29,7 +29,7 @@ fn released_client_has_no_excuse() {
 #[test]
 fn revocation_excuses_the_loss_of_its_lock_but_no_overlap() {
     let revoked = |ms, lock: &str| {
-        script(1).grant(1_000, A).at(ms, 2, Event::Revoking { lock: lock.to_owned() })
+        script(1).grant(1_000, A).at(ms, 2, Event::Revoking { lock: lock.to_owned(), reader: None })
     };
     revoked(2_000, "x").end(4_000, A, true).violates(&[]);
     revoked(2_000, "x").grant(3_000, B).violates(&[Rule::Exclusion]);
@@ -272,7 +272,7 @@ fn granted_after_a_wait() -> Script {
 
 #[test]
 fn revocation_during_the_wait_excuses_no_loss() {
-    let revoking = || Event::Revoking { lock: "x".to_owned() };
+    let revoking = || Event::Revoking { lock: "x".to_owned(), reader: None };
     let lost = granted_after_a_wait().end(23_300, A, true);
     lost.clone().at(12_000, 2, revoking()).violates(&[Rule::HolderSurvives]);
     lost.at(21_000, 2, revoking()).violates(&[]);

@@ -2,6 +2,7 @@
 
 mod excuses;
 mod failures;
+mod readers;
 
 use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 

@@ -1,7 +1,10 @@
 //! Finds the faults that break an assumption of mutual exclusion.
 
 use super::{
-    super::{fault::Effect, history::Micros},
+    super::{
+        fault::Effect,
+        history::{ClientId, Micros},
+    },
     Excuse, Facts, Hold,
     faults::{Period, Span},
 };
@@ -11,21 +14,27 @@ use super::{
 /// A renewal proves that a quorum still had the lock, so the faults before it excuse nothing.
 pub(super) fn taken_from(facts: &Facts<'_>, hold: &Hold<'_>, at: Micros) -> Option<Excuse> {
     let recent = Period::new(hold.confirmed_before(at, facts.ttl), at);
-    find(facts, hold.lock, hold.requested_at, recent)
+    find(facts, hold.lock, Some(hold.client()), hold.requested_at, recent)
 }
 
 /// Returns why a lock that is not renewed may have been taken in the period.
 pub(super) fn broken_during(facts: &Facts<'_>, lock: &str, period: Period) -> Option<Excuse> {
-    find(facts, lock, period.from, period)
+    find(facts, lock, None, period.from, period)
 }
 
 /// Returns the excuse for a lock that was requested at `since`, and taken from its holder in the
-/// `recent` period.
-fn find(facts: &Facts<'_>, lock: &str, since: Micros, recent: Period) -> Option<Excuse> {
+/// `recent` period. `holder` is that holder's client, or `None` for any.
+fn find(
+    facts: &Facts<'_>,
+    lock: &str,
+    holder: Option<ClientId>,
+    since: Micros,
+    recent: Period,
+) -> Option<Excuse> {
     let faults = &facts.faults;
     let since_request = Period::new(since, recent.to);
 
-    if is_freed(facts, lock, since, recent) {
+    if is_freed(facts, lock, holder, since, recent) {
         Some(Excuse::ForcedRelease)
     } else if faults.any(Effect::ClockJump, recent) {
         Some(Excuse::ClockJump)
@@ -42,8 +51,19 @@ fn find(facts: &Facts<'_>, lock: &str, since: Micros, recent: Period) -> Option<
 
 /// Whether an operator's forced release can have freed the lock in the `recent` period. The holder
 /// requested the lock at `since`.
-fn is_freed(facts: &Facts<'_>, lock: &str, since: Micros, recent: Period) -> bool {
+fn is_freed(
+    facts: &Facts<'_>,
+    lock: &str,
+    holder: Option<ClientId>,
+    since: Micros,
+    recent: Period,
+) -> bool {
     for command in facts.faults.during(Effect::ForcedRelease, Period::new(since, recent.to)) {
+        // The release of a reader names its client, and spares the lock's other readers.
+        if holder.is_some_and(|client| !command.affects(client)) {
+            continue;
+        }
+
         // However late the request runs, it only frees the holder that the command read at its start.
         let targets_holder = command.fault.lock.as_deref() == Some(lock) && command.from >= since;
         if targets_holder && latest_execution(facts, command) >= recent.from {

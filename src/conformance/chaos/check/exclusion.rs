@@ -26,9 +26,11 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
 fn check_grants(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
 
-    // Per lock, the holds that have not ended, and the latest one with a token.
+    // Per lock, the holds that have not ended, the latest writer with a token, and the readers with
+    // one since that writer.
     let mut active: BTreeMap<&str, Vec<&Hold<'_>>> = BTreeMap::new();
     let mut latest_fenced: BTreeMap<&str, &Hold<'_>> = BTreeMap::new();
+    let mut fenced_readers: BTreeMap<&str, Vec<&Hold<'_>>> = BTreeMap::new();
     for hold in &facts.holds {
         // A guard that was never valid overlaps nothing.
         let was_granted_expired = hold.valid_until == hold.granted_at;
@@ -42,9 +44,21 @@ fn check_grants(facts: &Facts<'_>) -> Vec<Finding> {
         findings.extend(overlap(facts, others, hold));
         others.push(hold);
 
-        if hold.token.is_some() {
-            let previous = latest_fenced.insert(hold.lock, hold);
-            findings.extend(previous.and_then(|previous| stale_token(facts, previous, hold)));
+        if hold.token.is_none() {
+            continue;
+        }
+
+        // Every token exceeds the previous writer's. A writer's also exceeds those of the readers
+        // in between, which have no order among themselves.
+        let writer = latest_fenced.get(hold.lock);
+        findings.extend(writer.and_then(|writer| stale_token(facts, writer, hold)));
+        let readers = fenced_readers.entry(hold.lock).or_default();
+        if hold.mode == Mode::Read {
+            readers.push(hold);
+        } else {
+            findings
+                .extend(readers.drain(..).filter_map(|reader| stale_token(facts, reader, hold)));
+            latest_fenced.insert(hold.lock, hold);
         }
     }
     findings
@@ -70,15 +84,16 @@ fn stray_work(hold: &Hold<'_>, at: Micros) -> Finding {
 
 /// Finds a holder that a confirmed release should have revealed.
 fn hidden_holder(facts: &Facts<'_>, hold: &Hold<'_>) -> Option<Finding> {
-    if hold.mode != Mode::Exclusive {
+    if matches!(hold.mode, Mode::Permit(_)) {
         return None;
     }
 
-    // Find a valid hold of the same lock that began during the work.
+    // Find a valid, conflicting hold of the same lock that began during the work.
     let first_later = facts.holds.partition_point(|other| other.granted_at <= hold.granted_at);
     let other = facts.holds[first_later..]
         .iter()
         .take_while(|other| other.granted_at < hold.work_ended)
+        .filter(|other| hold.mode == Mode::Exclusive || other.mode == Mode::Exclusive)
         .find(|other| other.lock == hold.lock && other.was_ever_valid())?;
 
     // A fault can have taken the lock from either holder.
@@ -121,13 +136,38 @@ pub(super) fn overlap(facts: &Facts<'_>, others: &[&Hold<'_>], hold: &Hold<'_>) 
     let ids: Vec<_> = others.iter().map(|other| other.id).collect();
     let text = format!("{} was granted to {:?} while {ids:?} held it", hold.lock, hold.id);
 
-    let excuse = excuse_overlap(facts, others, hold, period);
+    let excuse = excuse_conflicts(facts, others, hold, period);
     Some(Finding::new(Rule::Exclusion, period, text).of_lock(hold.lock).unless(excuse))
+}
+
+/// Returns an excuse if every conflict between `hold` and `others` has one.
+///
+/// Each reader keeps a writer out by itself, so a fault that took the lock from one reader does not
+/// explain an overlap with another. Nor does it explain why a new reader met a writer.
+fn excuse_conflicts(
+    facts: &Facts<'_>,
+    others: &[&Hold<'_>],
+    hold: &Hold<'_>,
+    period: Period,
+) -> Option<Excuse> {
+    let (readers, writers): (Vec<_>, Vec<_>) =
+        others.iter().copied().partition(|other| other.mode == Mode::Read);
+
+    let mut excuse = None;
+    if hold.mode != Mode::Read {
+        for reader in readers {
+            excuse = Some(excuse_overlap(facts, &[reader], hold, period)?);
+        }
+    }
+    if !writers.is_empty() {
+        excuse = Some(excuse_overlap(facts, &writers, hold, period)?);
+    }
+    excuse
 }
 
 /// Returns the excuse, if any, for granting `hold` while `others` held the lock. `period` covers all
 /// their acquisitions.
-fn excuse_overlap(
+pub(super) fn excuse_overlap(
     facts: &Facts<'_>,
     others: &[&Hold<'_>],
     hold: &Hold<'_>,
@@ -148,8 +188,8 @@ fn excuse_overlap(
     None
 }
 
-/// Reports `hold` if its fencing token does not exceed that of `previous`, the same lock's
-/// preceding hold with a token. The finding has an excuse if a fault explains the order.
+/// Reports `hold` if its fencing token does not exceed that of `previous`, an earlier hold
+/// of the same lock. The finding has an excuse if a fault explains the order.
 fn stale_token(facts: &Facts<'_>, previous: &Hold<'_>, hold: &Hold<'_>) -> Option<Finding> {
     let earlier = previous.token?;
     let later = hold.token?;
@@ -166,7 +206,7 @@ fn stale_token(facts: &Facts<'_>, previous: &Hold<'_>, hold: &Hold<'_>) -> Optio
 
 /// Returns the excuse, if any, for the token of `hold` not exceeding that of `previous`. `period`
 /// covers both acquisitions.
-fn excuse_stale_token(
+pub(super) fn excuse_stale_token(
     facts: &Facts<'_>,
     previous: &Hold<'_>,
     hold: &Hold<'_>,

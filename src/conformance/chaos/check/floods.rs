@@ -22,8 +22,6 @@ const POLLS_PER_SECOND: usize = 10;
 const RENEWALS_PER_SECOND: usize = 20;
 /// A replica that leads partitions holds these locks, but gets no guards for them.
 const LOCKS_PER_MEMBER: usize = 2;
-/// A writer acquires and releases every slot of its lock.
-const REQUESTS_PER_WRITER: usize = 64 * 4;
 /// The additional requests of a client that starts during an outage, until it has slowed down.
 const REQUESTS_PER_STARTUP: usize = 200;
 const REQUESTS_PER_CALL: usize = 3;
@@ -104,16 +102,10 @@ fn request_limit(
     let mut per_second = plan.clients * RETRIES_PER_SECOND + held_locks * RENEWALS_PER_SECOND;
     let mut one_off = returned_calls * REQUESTS_PER_CALL + started_clients * REQUESTS_PER_STARTUP;
 
-    // Unless the servers refuse even reads, the waiters of each recipe keep polling. A writer may
-    // also acquire and release every slot of its read/write lock.
+    // Unless the servers refuse even reads, the waiters of each recipe keep polling.
     let reads_can_succeed = !outage.fault.has(Effect::Refusal);
     if reads_can_succeed {
         per_second += plan.clients * plan.recipes.len() * POLLS_PER_SECOND;
-        let writers = plan
-            .recipes
-            .iter()
-            .filter(|recipe| matches!(recipe, Recipe::ReadWrite | Recipe::Downgrade));
-        one_off += plan.clients * writers.count() * REQUESTS_PER_WRITER;
     }
 
     // The membership locks of partitions expire within one TTL of the outage's start.

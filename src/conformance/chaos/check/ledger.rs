@@ -1,5 +1,8 @@
 //! Audits the ledger. The result depends on no timestamp and no hold, and has no excuses.
 //!
+//! The accounts must also not change during a successful read. The fence keeps out every earlier
+//! writer. Only the lock keeps out a later one, so that has the excuses of an overlap.
+//!
 //! Only a repeated token can get past the fence. A schedule is therefore not audited if it has a fault
 //! after which the manual lets tokens repeat, which is one with [`Effect::UndetectedLoss`].
 
@@ -11,7 +14,8 @@ use super::{
         history::{Account, Entry, Event, History, Id, Stored},
         plan::Recipe,
     },
-    Facts, Finding, Rule,
+    Excuse, Facts, Finding, Hold, Rule,
+    exclusion::{excuse_overlap, excuse_stale_token},
     faults::Period,
 };
 
@@ -140,19 +144,54 @@ fn stale_write_failure(history: &History) -> Option<&'static str> {
 }
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
-    let history = facts.history;
-    if !is_audited(history) {
+    if !is_audited(facts.history) {
         return Vec::new();
     }
+    let mut findings = changed_reads(facts);
+    findings.extend(audit(facts.history));
+    findings
+}
 
+/// Finds the transfers that were stored during a successful read.
+fn changed_reads(facts: &Facts<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for entry in facts.entries() {
+        let Event::ReadTwice { hold, changed_by } = &entry.event else { continue };
+        let Some(reader) = facts.hold(*hold) else { continue };
+        for transfer in changed_by {
+            let excuse =
+                facts.hold(*transfer).and_then(|writer| excuse_change(facts, reader, writer));
+            let text = format!("transfer {transfer:?} was stored while {hold:?} read the accounts");
+            let finding =
+                Finding::new(Rule::Ledger, Period::new(reader.requested_at, entry.at), text);
+            findings.push(finding.of_lock(reader.lock).unless(excuse));
+        }
+    }
+    findings
+}
+
+/// Returns the excuse, if any, for a transfer of `writer` between the two reads of `reader`.
+fn excuse_change(facts: &Facts<'_>, reader: &Hold<'_>, writer: &Hold<'_>) -> Option<Excuse> {
+    // The fence must reject a smaller token, whatever has happened to the lock.
+    if writer.token < reader.token {
+        return None;
+    }
+
+    let first_requested_at = reader.requested_at.min(writer.requested_at);
+    let period = Period::new(first_requested_at, reader.granted_at.max(writer.granted_at));
+    if writer.granted_at < reader.granted_at {
+        excuse_stale_token(facts, writer, reader, period)
+    } else {
+        excuse_overlap(facts, &[reader], writer, period)
+    }
+}
+
+fn audit(history: &History) -> Option<Finding> {
     let text = match Audit::of(history) {
         Some(audit) if !audit.is_correct() => audit.to_string(),
-        Some(_) => match stale_write_failure(history) {
-            Some(failure) => failure.to_owned(),
-            None => return Vec::new(),
-        },
+        Some(_) => stale_write_failure(history)?.to_owned(),
         None => "the accounts could not be read".to_owned(),
     };
     let finding = Finding::new(Rule::Ledger, Period::until(history.end()), text);
-    vec![finding.of_lock(&history.plan.lock(Recipe::Ledger))]
+    Some(finding.of_lock(&history.plan.lock(Recipe::Ledger)))
 }

@@ -37,10 +37,13 @@ use super::history::{ClientId, Entry, Event, History, Id, Micros, SECOND, micros
 pub enum Rule {
     /// Valid guards do not overlap, except for readers and up to the number of permits.
     Exclusion,
+    /// A writer's token exceeds every earlier one, and a reader's those of the earlier writers.
     IncreasingTokens,
     /// The total of the accounts is unchanged, and every acknowledged transfer is stored exactly once.
+    /// No transfer is stored during a successful read.
     Ledger,
-    /// A release returns `Ok` only if no other client has held the lock in the meantime.
+    /// A release returns `Ok` only if no other client has held the lock in the meantime, apart
+    /// from readers beside a reader.
     ReleaseResult,
     /// A call does not return a guard that has expired.
     ValidGrant,

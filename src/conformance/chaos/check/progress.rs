@@ -9,7 +9,8 @@ use super::{
     super::{
         fault::Effect,
         history::{
-            Call, ClientId, Entry, Event, History, Id, Micros, Outcome, Profile, SECOND, micros,
+            Call, ClientId, Entry, Event, History, Id, Micros, Mode, Outcome, Profile, SECOND,
+            micros,
         },
         plan::{Plan, Recipe},
     },
@@ -61,7 +62,9 @@ impl Progress {
     /// The caller must pass every entry of the history, in order.
     pub(in super::super) fn observe(&mut self, entry: &Entry) {
         // A renewal names only its hold, which may have been granted before the faults ended.
-        if let Event::Granted { hold, lock, .. } = &entry.event
+        // Readers prove nothing, because they can still join a lock that no writer will ever get.
+        if let Event::Granted { hold, lock, mode, .. } = &entry.event
+            && *mode != Mode::Read
             && self.locks.contains(lock)
         {
             self.holds.insert(*hold, lock.clone());

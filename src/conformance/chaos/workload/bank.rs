@@ -17,6 +17,11 @@ pub trait Bank {
     /// Reads all accounts at once.
     fn read(&self) -> LocalBoxFuture<'_, Option<Accounts>>;
 
+    /// Like [`read`](Self::read), for a client that will not write.
+    fn inspect(&self) -> LocalBoxFuture<'_, Option<Accounts>> {
+        self.read()
+    }
+
     /// Replaces two accounts at once, unless the token is stale.
     fn write(
         &self,

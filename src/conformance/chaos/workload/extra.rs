@@ -14,11 +14,13 @@ use tokio::{
 
 use super::{
     super::{
-        history::{Call, Event, Mode, Outcome},
+        current,
+        history::{Call, Event, Mode},
         plan::Recipe,
     },
     client::Client,
     hold::{Hold, keep_and_end},
+    operator,
 };
 use crate::{FencedGuard, LeadError, Locker, Partitions};
 
@@ -84,12 +86,19 @@ pub(super) async fn hold_revocable(client: &Client) {
     let name = client.plan().lock(Recipe::Revocation);
     let since = client.now();
     let locker = client.waiter();
-    let acquire = locker.acquire_fenced(&name);
-    if let Ok(guard) = client.call(Call::Acquire(Recipe::Revocation), acquire).await {
-        let token = Some(guard.token().get());
+    let acquire = async {
+        if client.dice.chance(50) {
+            let guard = current::acquire_shared(&locker, &name).await;
+            guard.map(|guard| (None, guard, current::READER))
+        } else {
+            let guard = locker.acquire_fenced(&name).await;
+            guard.map(|guard| (Some(guard.token().get()), guard.into(), Mode::Exclusive))
+        }
+    };
+    if let Ok((token, guard, mode)) = client.call(Call::Acquire(Recipe::Revocation), acquire).await
+    {
         let duration = client.dice.up_to(client.plan().ttl);
-        keep_and_end(client, guard.into(), (&name, Mode::Exclusive), (token, since), duration)
-            .await;
+        keep_and_end(client, guard, (&name, mode), (token, since), duration).await;
     }
 }
 
@@ -99,8 +108,10 @@ pub(super) async fn revoke(client: &Client) {
     if client.is_recovering() {
         return;
     }
-    if let Ok(Some(holder)) = client.locker.holder(&name).await {
-        client.append(Event::Revoking { lock: name.clone() });
+    let Ok(Some(found)) = client.locker.holder(&name).await else { return };
+    for holder in operator::targets(client, &name, found).await {
+        let reader = operator::reading_client(&holder);
+        client.append(Event::Revoking { lock: name.clone(), reader });
         client.locker.revoke(&name, &holder).await.ok();
     }
 }
@@ -121,24 +132,5 @@ pub(super) async fn permits(client: &Client) {
     } else if let Ok(all) = client.call(call, locker.permits(&name, PERMITS, wanted)).await {
         let holds = all.guards().iter().map(|guard| Hold::new(client, guard, lock, None, since));
         join_all(holds.map(async |mut hold| hold.keep(duration).await)).await;
-    }
-}
-
-pub(super) async fn downgrade(client: &Client) {
-    let name = client.plan().lock(Recipe::Downgrade);
-    let call = Call::Acquire(Recipe::Downgrade);
-    let since = client.now();
-    let Ok(writer) = client.call(call, client.waiter().acquire_fenced(&name)).await else { return };
-    let token = Some(writer.token().get());
-    Hold::new(client, &writer, (&name, Mode::Exclusive), token, since)
-        .keep(client.hold_time())
-        .await;
-
-    // The reader's hold starts with the call, so that a writer in between is an overlap.
-    let called = Some(client.now());
-    let downgrade = async { client.locker.downgrade(writer).await.map_err(|_| Outcome::Lost) };
-    if let Ok(reader) = client.call(call, downgrade).await {
-        let mut hold = Hold::starting_at(called, client, &reader, (&name, Mode::Read), None, since);
-        hold.keep(client.hold_time()).await;
     }
 }

@@ -6,11 +6,13 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     super::{
+        current,
         fault::{Effect, Fault},
-        history::{Call, Event, Outcome},
+        history::{Call, ClientId, Event, Outcome},
         plan::Recipe,
     },
     client::Client,
+    client_of,
 };
 use crate::{Holder, JobError};
 
@@ -61,17 +63,32 @@ async fn command(
 }
 
 pub(super) async fn free(client: &Client) {
-    if let Some((name, holder)) = find_holder(client).await {
+    let Some((name, found)) = find_holder(client).await else { return };
+    for holder in targets(client, &name, found).await {
         force_release(client, &name, &holder).await;
     }
 }
 
-/// Frees the ledger's lock if its holder has this identity. Retries after errors.
-pub(super) async fn free_ledger(client: &Client, identity: String) {
+/// Returns the holders that a command acts on: the one that it has found, or all readers of the lock.
+pub(super) async fn targets(client: &Client, name: &str, found: Holder) -> Vec<Holder> {
+    if !current::is_reader(&found) || client.dice.chance(50) {
+        return vec![found];
+    }
+    let listed = client.locker.holders_of([name]).await.unwrap_or_default();
+    listed.into_iter().map(|(_, holder)| holder).collect()
+}
+
+/// Returns the client of a reader. A command for that reader must not affect those of other clients.
+pub(super) fn reading_client(holder: &Holder) -> Option<ClientId> {
+    if current::is_reader(holder) { client_of(holder.identity()) } else { None }
+}
+
+/// Frees the ledger's lock if the client `owner` holds it. Retries after errors.
+pub(super) async fn free_ledger(client: &Client, owner: ClientId) {
     let name = client.plan().lock(Recipe::Ledger);
     loop {
         match client.locker.holder(&name).await {
-            Ok(Some(holder)) if holder.identity().split('/').next() == Some(&identity) => {
+            Ok(Some(holder)) if client_of(holder.identity()) == Some(owner) => {
                 if force_release(client, &name, &holder).await {
                     return;
                 }
@@ -90,7 +107,7 @@ async fn force_release(client: &Client, name: &str, holder: &Holder) -> bool {
         name: "free".to_owned(),
         effects: vec![Effect::ForcedRelease],
         nodes: Vec::new(),
-        client: None,
+        client: reading_client(holder),
         lock: Some(name.to_owned()),
     };
 

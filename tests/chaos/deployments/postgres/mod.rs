@@ -54,7 +54,9 @@ impl Database {
         let dice = Dice::new(plan.seed.rotate_left(32));
         let is_synchronous = dice.chance(40) || plan.setting == Setting::TrustDurability;
         let pair = Pair::start(is_synchronous, dice.chance(50));
-        let is_migrated = schema::prepare(&pair.primary(), plan.setting, dice.chance(50));
+        // A client of the previous release would install its own revision, which has no readers.
+        let prefers_migration = dice.chance(50) || std::env::var_os("CHAOS_RELEASED").is_some();
+        let is_migrated = schema::prepare(&pair.primary(), plan.setting, prefers_migration);
         pair.add_standby();
         if is_migrated && !is_synchronous && dice.chance(50) {
             // The standby misses the schema's first use, unless a fault reconnects it.

@@ -172,9 +172,9 @@ fn writer_beside_reader(site: &Site<'_>) -> Option<Vec<Entry>> {
     intruder(site, Mode::Read, Mode::Exclusive)
 }
 
-/// Grants a lock in the mode `granted` while another client has it in the mode `held`.
-fn intruder(site: &Site<'_>, held: Mode, granted: Mode) -> Option<Vec<Entry>> {
-    let first = site.current_hold(held)?;
+/// Grants a lock in the mode `granted` while another client has it in the mode `current`.
+fn intruder(site: &Site<'_>, current: Mode, granted: Mode) -> Option<Vec<Entry>> {
+    let first = site.current_hold(current)?;
     let hold = (site.client_beside(first.id.0)?, u32::MAX);
     let ended = Event::Ended { hold, is_lost: false };
     Some(site.with(hold.0, [site.grant(hold, first.lock, granted), ended]))

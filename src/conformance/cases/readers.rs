@@ -286,8 +286,8 @@ async fn token_of_a_reader_is_between_those_of_the_writers(cx: &Context) {
     let mut earlier = token_of_a_reader(&b).await;
     for downgrades in [false, true, false] {
         let writer = a.acquire_fenced(LOCK).await.unwrap();
-        let written = writer.token();
-        assert!(earlier < written, "writer {written} followed reader {earlier}");
+        let token_of_writer = writer.token();
+        assert!(earlier < token_of_writer, "writer {token_of_writer} followed reader {earlier}");
 
         // The first reader finds the lock free, or held by the former writer. The others join it.
         let downgraded = if downgrades {
@@ -301,7 +301,7 @@ async fn token_of_a_reader_is_between_those_of_the_writers(cx: &Context) {
             Ok::<_, RunError>([first.token(), second, third])
         };
         for token in b.run_shared(LOCK, with_others).await.unwrap() {
-            assert!(written < token, "reader {token} followed writer {written}");
+            assert!(token_of_writer < token, "reader {token} followed writer {token_of_writer}");
             earlier = earlier.max(token);
         }
         drop(downgraded);

@@ -130,6 +130,19 @@ async fn waiting_writer_keeps_readers_out_until_it_crashes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn reader_that_expects_a_new_name_waits_for_a_queued_writer() {
+    let model = Model::default();
+    model.state().reads_first = false;
+    let [holder, writer, reader] = model.clients().await;
+    let _holding = holder.acquire_shared("x").await.unwrap();
+    let mut writing = pin!(writer.acquire("x"));
+    timeout(SECOND, &mut writing).await.unwrap_err();
+
+    reader.acquire("new").await.unwrap().release().await.unwrap();
+    assert!(reader.try_acquire_shared("x").await.unwrap_err().is_contended());
+}
+
+#[tokio::test(start_paused = true)]
 async fn later_writers_do_not_keep_a_reader_out() {
     let [long_reader, writer, reader] = Model::default().clients().await;
     let others = async {

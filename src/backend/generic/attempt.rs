@@ -112,7 +112,7 @@ impl Request {
             self.seen = lock.as_ref().map(|lock| Observation::after(self.seen, lock, now));
             let queue = self.read_queue(claim, lock.as_ref()).await?;
             let (seen_queue, queue_age) = self.observe(&queue);
-            if claim.is_reader && self.earlier_writers.is_none() {
+            if claim.is_reader && !skips_read && self.earlier_writers.is_none() {
                 self.earlier_writers = Some(queue.ahead_of(&id).map(str::to_owned).collect());
             }
 

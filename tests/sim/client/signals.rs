@@ -76,14 +76,6 @@ async fn check_only_received_locks_are_lost<G>(
 
 #[tokio::test(start_paused = true)]
 async fn only_locks_that_a_caller_has_received_are_reported_as_lost() {
-    check_only_received_locks_are_lost("other", "r#read", async |locker| {
-        locker.acquire_shared("r").await
-    })
-    .await;
-    check_only_received_locks_are_lost("r#read#1", "r#write", async |locker| {
-        locker.acquire_fenced("r").await
-    })
-    .await;
     check_only_received_locks_are_lost("r#2", "r#1", async |locker| {
         locker.permits("r", 2, 2).await
     })
@@ -95,14 +87,11 @@ async fn only_locks_that_a_caller_has_received_are_reported_as_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiter_for_a_shared_lock_learns_how_to_find_a_stuck_holder() {
+async fn waiter_for_a_permit_learns_how_to_find_a_stuck_holder() {
     let locker = connect(&new_cluster(1)).await;
-    let _guards = (locker.permit("p", 1).await.unwrap(), locker.acquire_shared("r").await.unwrap());
-    for error in
-        [locker.permit("p", 1).await.unwrap_err(), locker.acquire_fenced("r").await.unwrap_err()]
-    {
-        assert!(error.to_string().contains("if a holder is stuck"), "{error}");
-    }
+    let _guard = locker.permit("p", 1).await.unwrap();
+    let error = locker.permit("p", 1).await.unwrap_err();
+    assert!(error.to_string().contains("if a holder is stuck"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -32,10 +32,10 @@ struct Owner {
 }
 
 impl Owner {
-    fn new(rng: &mut StdRng) -> Self {
-        let id = OwnerId::random();
+    /// Takes one of the sorted `ids`, so that the seed determines the order of the owners.
+    fn new(rng: &mut StdRng, ids: &mut Vec<OwnerId>) -> Self {
         Self {
-            id,
+            id: ids.remove(rng.random_range(0..ids.len())),
             is_reader: rng.random_ratio(3, 4),
             requests: 0,
             is_holder: false,
@@ -51,7 +51,7 @@ impl Owner {
         self.vote_until.is_some_and(|until| Instant::now() < until)
     }
 
-    fn next_operation(&mut self, rng: &mut StdRng) -> Operation {
+    fn next_operation(&mut self, rng: &mut StdRng, ids: &mut Vec<OwnerId>) -> Operation {
         let (owner, ttl_ms) = (self.id, rng.random_range(1..=20) * 500);
         let idle_ms = if rng.random() { 5_000 } else { 0 };
         match rng.random_range(0..10) {
@@ -75,7 +75,7 @@ impl Owner {
             }
             _ => {
                 let release = Operation::Release { key: self.key(), owner };
-                *self = Self::new(rng);
+                *self = Self::new(rng, ids);
                 release
             }
         }
@@ -105,7 +105,9 @@ async fn play(seed: u64) {
     let denied = commands[rng.random_range(0..commands.len())];
     let denied_from = rng.random_range(0..2 * STEPS);
 
-    let mut owners = [(); 5].map(|()| Owner::new(rng));
+    let ids = &mut (0..STEPS + 5).map(|_| OwnerId::random()).collect::<Vec<_>>();
+    ids.sort_by_key(ToString::to_string);
+    let mut owners = [(); 5].map(|()| Owner::new(rng, ids));
     let mut history = vec![format!("seed {seed}, without {denied} from step {denied_from}")];
     for step in 0..STEPS {
         if step == denied_from {
@@ -118,7 +120,7 @@ async fn play(seed: u64) {
         }
 
         let owner = &mut owners[rng.random_range(0..5)];
-        let operation = owner.next_operation(rng);
+        let operation = owner.next_operation(rng, ids);
         let sent = Instant::now();
         let outcome = link.call(&operation, SECOND).await;
         if let (Ok(Answer::Done | Answer::Counted(_)), Some(ttl_ms)) =

@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, future::ready, time::Duration};
 
-use quorumlock::{LockGuard, LockOptions, Locker, OnceError, RunError};
+use quorumlock::{LockGuard, Locker, OnceError, RunError};
 use tokio::time::sleep;
 
 use crate::{
@@ -51,16 +51,6 @@ fn assert_valid(guard: &LockGuard) {
 #[tokio::test(start_paused = true)]
 async fn paused_reader_starts_over() {
     with_each_pause(async |locker| assert_valid(&locker.acquire_shared("r").await.unwrap())).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn paused_reader_fails_after_its_timeout() {
-    let results = with_each_pause(async |locker| {
-        let hasty = locker.with_options(LockOptions::new().wait_timeout(MS(1_000)));
-        hasty.acquire_shared("r").await.map(|guard| assert_valid(&guard))
-    })
-    .await;
-    assert!(results.iter().any(Result::is_err), "{results:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -15,6 +15,7 @@ use crate::baselines::etcd::Session;
 use crate::{
     baselines::{postgres::Baseline, sqlx::LeaseTable},
     error::Failure,
+    shared,
 };
 
 /// The default TTL for all scenarios.
@@ -33,6 +34,8 @@ pub enum Kind {
     Dropped,
     /// Like `Acquire`, on the caller's runtime instead of the I/O thread.
     OnRuntime,
+    /// Like `Ours`, with `run_shared`.
+    Shared,
     /// Like `Ours`, in the [previous release](crate::previous).
     Previous,
     Rslock,
@@ -52,6 +55,7 @@ impl Kind {
         Self::Acquire,
         Self::Dropped,
         Self::OnRuntime,
+        Self::Shared,
         Self::Rslock,
         Self::Counted,
         Self::Distributed,
@@ -65,6 +69,7 @@ impl Kind {
             Self::Acquire => "quorumlock, acquire",
             Self::Dropped => "quorumlock, release_in_background",
             Self::OnRuntime => "quorumlock, runtime(handle)",
+            Self::Shared => "quorumlock, run_shared",
             Self::Previous => "previous release",
             Self::Rslock => "rslock",
             Self::Counted => "rslock with INCR",
@@ -84,9 +89,12 @@ impl Kind {
     /// scripts.
     pub fn commands(self) -> &'static [&'static str] {
         match self {
-            Self::Ours | Self::Acquire | Self::Dropped | Self::OnRuntime | Self::Previous => {
-                &["eval", "evalsha", "subscribe", "unsubscribe", "ping"]
-            }
+            Self::Ours
+            | Self::Acquire
+            | Self::Dropped
+            | Self::OnRuntime
+            | Self::Shared
+            | Self::Previous => &["eval", "evalsha", "subscribe", "unsubscribe", "ping"],
             Self::Rslock | Self::Counted => &["set", "eval", "evalsha", "incr"],
             Self::Distributed => &["set", "eval"],
             #[cfg(feature = "etcd")]
@@ -112,6 +120,10 @@ impl fmt::Display for Kind {
 pub enum AnyLocker {
     Ours(Locker),
     Acquire(Locker),
+    /// Only runs pairs.
+    Shared(Locker),
+    /// Like `Shared`, but every pair uses this name.
+    Overlapping(Locker, &'static str),
     Sql(Arc<Baseline>),
     /// Only runs uncontended pairs.
     Table(Arc<tokio::sync::Mutex<LeaseTable>>),
@@ -143,6 +155,7 @@ impl AnyLocker {
                 let options = LockOptions::new().release_in_background(true);
                 Self::Ours(open(kind, urls, ttl).await?.with_options(options))
             }
+            Kind::Shared => Self::Shared(open(kind, urls, ttl).await?),
             Kind::Previous => return Err("the previous release is a separate program".into()),
             Kind::Rslock => Self::Rslock(LockManager::new(urls.to_vec())),
             Kind::Counted => {
@@ -159,10 +172,7 @@ impl AnyLocker {
             #[cfg(feature = "etcd")]
             Kind::Etcd => Self::Etcd(Arc::new(Session::connect(urls, ttl).await?)),
             #[cfg(feature = "etcd")]
-            Kind::OnEtcd => {
-                let urls: Vec<_> = urls.iter().map(|url| url.replacen("http", "etcd", 1)).collect();
-                Self::Ours(open(kind, &urls, ttl).await?)
-            }
+            Kind::OnEtcd => Self::Ours(open(kind, &etcd_urls(urls), ttl).await?),
         })
     }
 
@@ -188,6 +198,8 @@ impl AnyLocker {
     pub async fn pair(&self, name: &str) -> Result<(), Failure> {
         match self {
             Self::Ours(locker) => Ok(run(locker, name).await?),
+            Self::Shared(locker) => shared::run(locker, name).await,
+            Self::Overlapping(locker, name) => shared::run(locker, name).await,
             Self::Sql(baseline) => baseline.pair(name).await,
             Self::Table(table) => table.lock().await.pair(name, TTL).await,
             Self::Counted(manager, counter) => {
@@ -222,7 +234,9 @@ impl AnyLocker {
                 let delay = rand::rng().random_range(Duration::ZERO..RETRY);
                 tokio::time::sleep(delay).await;
             },
-            Self::Table(_) | Self::Counted(..) => Err("this client only runs pairs".into()),
+            Self::Shared(_) | Self::Overlapping(..) | Self::Table(_) | Self::Counted(..) => {
+                Err("this client only runs pairs".into())
+            }
             Self::Sql(baseline) => {
                 baseline.acquire(resource).await?;
                 Ok(Held::Sql(resource.into()))
@@ -235,7 +249,10 @@ impl AnyLocker {
     /// Stops background tasks.
     pub async fn shutdown(self) {
         match self {
-            Self::Ours(locker) | Self::Acquire(locker) => {
+            Self::Ours(locker)
+            | Self::Acquire(locker)
+            | Self::Shared(locker)
+            | Self::Overlapping(locker, _) => {
                 locker.shutdown().await;
             }
             _ => {}
@@ -263,6 +280,12 @@ pub async fn run(locker: &Locker, name: &str) -> Result<(), RunError> {
         Ok(())
     };
     locker.run(name, work).await
+}
+
+/// Converts the HTTP URLs of etcd's members to those of this library.
+#[cfg(feature = "etcd")]
+pub fn etcd_urls(urls: &[String]) -> Vec<String> {
+    urls.iter().map(|url| url.replacen("http", "etcd", 1)).collect()
 }
 
 /// Configures this library to skip the quarantine of empty servers.

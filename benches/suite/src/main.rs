@@ -40,10 +40,12 @@ mod plan;
 mod postgres;
 mod previous;
 mod quiet;
+mod readers;
 mod report;
 mod results;
 mod round_trips;
 mod sharding;
+mod shared;
 mod stores;
 mod timeline;
 mod uncontended;
@@ -71,6 +73,7 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     (eviction::NAME, eviction::run),
     (failing::NAME, failing::run),
     (contention::NAME, contention::run),
+    (readers::NAME, readers::run),
     (bursts::NAME, bursts::run),
     (overload::NAME, overload::run),
     (held_locks::NAME, held_locks::run),
@@ -88,6 +91,8 @@ fn main() -> ExitCode {
         [child::ARGUMENT, "contend", ref rest @ ..] => contention::contend(rest),
         [child::ARGUMENT, counts::client::MODE, ref rest @ ..] => counts::client::run(rest),
         [child::ARGUMENT, counts::quorum::MODE, ref rest @ ..] => counts::quorum::run(rest),
+        [child::ARGUMENT, counts::readers::MODE, ref rest @ ..] => counts::readers::run(rest),
+        [child::ARGUMENT, readers::entry::MODE, ref rest @ ..] => readers::entry::child(rest),
         [child::ARGUMENT, held_locks::client::MODE, ref rest @ ..] => held_locks::client::run(rest),
         [child::ARGUMENT, "trial", ref rest @ ..] => faults::child_trial(rest),
         [child::ARGUMENT, "version"] => println!("{}", machine::locked("quorumlock")),

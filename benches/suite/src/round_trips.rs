@@ -13,6 +13,7 @@ use crate::{
     error::Failure,
     locker::{self, AnyLocker, Kind, TTL},
     plan::{Plan, runtime},
+    shared,
 };
 
 pub const NAME: &str = "round-trips";
@@ -66,6 +67,7 @@ async fn recipes(data: &mut Dataset, urls: &[String], round: usize) -> Result<()
     let locker = locker::open(Kind::Ours, urls, TTL).await?;
     let names = (0..10).map(|number| format!("set-{number}"));
     let job = format!("job-{round}");
+    let reader = shared::acquire(&locker, "shared");
     let once = locker.once(&job, TTL, async |_| Ok::<_, RunError>(()));
 
     count(data, "`acquire`", OURS, Box::pin(locker.acquire("plain"))).await?.release().await?;
@@ -74,8 +76,7 @@ async fn recipes(data: &mut Dataset, urls: &[String], round: usize) -> Result<()
         .release()
         .await?;
     count(data, "`permit`", OURS, Box::pin(locker.permit("pool", 5))).await?.release().await?;
-    count(data, "`read`", OURS, Box::pin(locker.read("shared"))).await?.release().await?;
-    count(data, "`write`", OURS, Box::pin(locker.write("shared"))).await?.release().await?;
+    count(data, "`acquire_shared`", OURS, Box::pin(reader)).await?.release().await?;
     let _outcome = count(data, "`once`, including the release", OURS, Box::pin(once)).await?;
     locker.shutdown().await;
     Ok(())

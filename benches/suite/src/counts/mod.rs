@@ -22,7 +22,7 @@ use std::{
 
 use self::row::{
     Row,
-    Setup::{Evicting, Quorum, Single},
+    Setup::{Evicting, Quorum, Readers, Single},
 };
 use crate::{
     dataset::{Dataset, Metric},
@@ -38,6 +38,7 @@ mod proxy;
 mod lockstep;
 mod network;
 pub mod quorum;
+pub mod readers;
 mod row;
 mod server;
 
@@ -61,22 +62,24 @@ const ROWS: &[Row] = &[
     EVICTING_BATCHED,
     Row::server("server, 3 nodes, 1 client, 64 tasks", Quorum { clients: 1 }, 64),
     FOUR_CLIENTS,
+    Row::server("server, 1 task, no other readers", Readers { others: 0 }, 1),
+    Row::server("server, 1 task, 1 other reader", Readers { others: 1 }, 1),
+    Row::server("server, 1 task, 8 other readers", Readers { others: 8 }, 1),
+    Row::server("server, 1 task, 64 other readers", Readers { others: 64 }, 1),
+    Row::server("server, 1 task, 400 other readers", Readers { others: 400 }, 1),
     Row::client("client, 1 task", Single, 1),
     CLIENT_BATCHED,
     Row::client("client, 3 nodes, 64 tasks", Quorum { clients: 1 }, 64),
 ];
-const KINDS: [Kind; 3] = [Kind::Ours, Kind::Previous, Kind::Rslock];
 
 pub fn run(plan: Plan, data: &mut Dataset) {
     if find_on_path("valgrind").is_none() {
         eprintln!("skipping the counts scenario, which requires valgrind on the PATH");
         return;
     }
-    // rslock does not change with the library, and a shorter run would be less precise.
-    let kinds = if plan == Plan::Quick { &KINDS[..2] } else { &KINDS };
     let cells: Vec<_> = rows(plan)
         .into_iter()
-        .flat_map(|row| kinds.iter().map(move |kind| (row, *kind, OnceLock::new())))
+        .flat_map(|row| row.kinds(plan).iter().map(move |kind| (row, *kind, OnceLock::new())))
         .filter(|(_, kind, _)| previous::resolve(*kind).is_some())
         .collect();
     let directory = directory();

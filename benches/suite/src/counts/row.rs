@@ -6,10 +6,10 @@ use super::{
     NAME,
     callgrind::Profile,
     client::{self, Outcome},
-    lockstep, proxy, quorum,
+    lockstep, proxy, quorum, readers,
     server::CountedServer,
 };
-use crate::{child::Running, eviction, locker::Kind, previous, support::Fleet};
+use crate::{child::Running, eviction, locker::Kind, plan::Plan, previous, support::Fleet};
 
 /// Minimizes the server's work that depends on elapsed time: periodic tasks and the slow log.
 const SERVER_ARGUMENTS: [&str; 4] = ["--hz", "1", "--slowlog-log-slower-than", "-1"];
@@ -39,7 +39,13 @@ enum Side {
 pub enum Setup {
     Single,
     Evicting,
-    Quorum { clients: usize },
+    Quorum {
+        clients: usize,
+    },
+    /// One server, on which that many readers hold a lock.
+    Readers {
+        others: usize,
+    },
 }
 
 pub struct Count {
@@ -59,6 +65,16 @@ impl Row {
 
     pub fn is_quorum(self) -> bool {
         matches!(self.setup, Setup::Quorum { .. })
+    }
+
+    /// Returns the implementations to count.
+    pub fn kinds(self, plan: Plan) -> &'static [Kind] {
+        match (self.setup, plan) {
+            (Setup::Readers { .. }, _) => &[Kind::Ours, Kind::Shared],
+            // rslock does not change with the library, and a shorter run would be less precise.
+            (_, Plan::Quick) => &[Kind::Ours, Kind::Previous],
+            _ => &[Kind::Ours, Kind::Previous, Kind::Rslock],
+        }
     }
 
     /// Runs the workload, and saves the profile in `directory`.
@@ -87,7 +103,7 @@ impl Row {
 
     fn file_name(self, kind: Kind) -> String {
         let side = if self.side == Side::Server { "server" } else { "client" };
-        let kind = kind.name().replace(' ', "-");
+        let kind = kind.name().replace(',', "").replace(' ', "-");
         let tasks = self.tasks;
         match self.setup {
             Setup::Single => format!("{side}-{tasks}-{kind}.out"),
@@ -95,6 +111,7 @@ impl Row {
             Setup::Quorum { clients } => {
                 format!("{side}-quorum-{clients}x{}-{kind}.out", tasks / clients)
             }
+            Setup::Readers { others } => format!("{side}-readers-{others}-{kind}.out"),
         }
     }
 
@@ -155,6 +172,9 @@ impl Row {
             Setup::Single | Setup::Evicting => vec![client::MODE.to_owned(), kind.to_string()],
             Setup::Quorum { clients } => {
                 vec![quorum::MODE.to_owned(), kind.to_string(), clients.to_string()]
+            }
+            Setup::Readers { others } => {
+                vec![readers::MODE.to_owned(), kind.to_string(), others.to_string()]
             }
         };
         arguments.push(self.tasks.to_string());

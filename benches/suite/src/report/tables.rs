@@ -12,6 +12,7 @@ use crate::{
     measure::{P50, PAIRS, SERVER_CPU},
     network, overload,
     postgres::{self, ADVISORY, HANDOFFS},
+    readers::{self, entry, overlap},
     round_trips::{self, ROUND_TRIPS},
     sharding, stores, uncontended,
 };
@@ -20,6 +21,7 @@ const RSLOCK: &str = Kind::Rslock.name();
 const PREVIOUS: &str = Kind::Previous.name();
 const ACQUIRE: &str = Kind::Acquire.name();
 const DROPPED: &str = Kind::Dropped.name();
+const SHARED: &str = Kind::Shared.name();
 const ON_RUNTIME: &str = Kind::OnRuntime.name();
 
 pub struct Table {
@@ -109,6 +111,41 @@ pub const PUBLISHED: &[Table] = &[
         ],
     },
     Table {
+        scenarios: &[readers::NAME],
+        title: "Readers",
+        about: "`run_shared` and `run` on new names, on loopback. The SQL servers commit durably.",
+        columns: &[
+            Named("`run_shared`, pairs/s", PAIRS, SHARED),
+            Ratio("× `run`", PAIRS, SHARED, OURS),
+            Ratio("server CPU × `run`", SERVER_CPU, SHARED, OURS),
+        ],
+    },
+    Table {
+        scenarios: &[readers::NAME],
+        title: "Simultaneous readers",
+        about: "the time until 64 calls of `acquire_shared` all hold one lock, on Redis with a round \
+             trip of 10 ms. In releases before 0.3, the call is `read`.",
+        columns: &[
+            Ours(entry::TIME),
+            Named("previous release", entry::TIME, PREVIOUS),
+            Ratio("× previous release", entry::TIME, OURS, PREVIOUS),
+        ],
+    },
+    Table {
+        scenarios: &[readers::NAME],
+        title: "Overlapping readers",
+        about: "`run_shared` on one lock that other readers keep holding, against `run` on new names, \
+             with one Redis server on loopback. The server rewrites the list of readers whenever one \
+             enters or leaves, and a batch cannot contain the same lock twice. Each reader has an \
+             identity of 20 bytes, and the figures exclude renewals.",
+        columns: &[
+            Named("`run_shared`, pairs/s", PAIRS, overlap::SUBJECT),
+            Ratio("× `run`", PAIRS, overlap::SUBJECT, OURS),
+            Named("server CPU per pair", SERVER_CPU, overlap::SUBJECT),
+            Ratio("server CPU × `run`", SERVER_CPU, overlap::SUBJECT, OURS),
+        ],
+    },
+    Table {
         scenarios: &[round_trips::NAME],
         title: "Round trips per call",
         about: "free locks on one Redis server, timed with a round trip of 40 ms. The figures exclude \
@@ -187,12 +224,15 @@ pub const PRINTED: &[Table] = &[
              With three nodes, the server's count is for one node, and includes the expiry of token \
              counters. Each node receives the clients' batches in its own reproducible order, which \
              causes second rounds. These clients use \
-             `runtime(handle)` instead of an I/O thread.",
+             `runtime(handle)` instead of an I/O thread.\n\n\
+             `run_shared` uses one lock, which the other readers keep holding.",
         columns: &[
             Named("`run`", INSTRUCTIONS, OURS),
             Named("previous release", INSTRUCTIONS, PREVIOUS),
             Named("rslock", INSTRUCTIONS, RSLOCK),
             Ours(counts::SECOND_ROUNDS),
+            Named("`run_shared`", INSTRUCTIONS, SHARED),
+            Ratio("`run_shared` × `run`", INSTRUCTIONS, SHARED, OURS),
         ],
     },
     Table {

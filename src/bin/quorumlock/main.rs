@@ -59,7 +59,7 @@ fn print_failure(failure: &Failure) -> End {
 
 /// Prints a usage error, or the help or version, which clap also returns as errors.
 fn print_usage(error: clap::Error) -> End {
-    let error = without_escape_tip(escape_arguments(error));
+    let error = with_upgrade_tip(without_escape_tip(escape_arguments(error)));
     let printed = error.print();
     if error.use_stderr() {
         return End::Usage;
@@ -91,6 +91,21 @@ fn without_escape_tip(mut error: clap::Error) -> clap::Error {
         if !tips.is_empty() {
             error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
         }
+    }
+    error
+}
+
+/// Explains `--read` and `--write`, because a script that only drops them could run beside an older writer.
+fn with_upgrade_tip(mut error: clap::Error) -> clap::Error {
+    const TIP: &str = "a reader now passes -s, and a writer no option. They do not exclude the --read and \
+        --write of 0.2.0, so stop all writers until every machine is upgraded; the changelog has the steps";
+
+    let Some(ContextValue::String(option)) = error.get(ContextKind::InvalidArg) else {
+        return error;
+    };
+    if ["--read", "--write"].contains(&option.as_str()) {
+        error.remove(ContextKind::SuggestedArg);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![TIP.into()]));
     }
     error
 }

@@ -41,6 +41,28 @@ fn run_fails_at_once_while_an_enclosing_run_holds_its_lock() {
 }
 
 #[test]
+fn only_a_writer_inside_a_reader_is_advised_to_omit_the_option() {
+    let fleet = used_fleet(1);
+    for (outer, is_advised) in [("-s", true), ("-x", false)] {
+        let (_, messages) = bash(&fleet, &format!(r#""$Q" run {outer} a "$Q" run a true"#));
+        assert_eq!(messages.contains("omit -s"), is_advised, "{outer}: {messages}");
+    }
+}
+
+#[test]
+fn nested_run_without_the_variable_warns_of_a_deadlock() {
+    let fleet = used_fleet(1);
+    for outer in ["-s", "-x"] {
+        let script = format!(
+            r#""$Q" run {outer} a env -u QUORUMLOCK_ENCLOSING "$Q" run a echo ran 2>messages &
+            await grep -q "may deadlock" messages; kill $!; wait; echo warned"#
+        );
+        let (printed, messages) = bash(&fleet, &script);
+        assert_eq!(printed.lines().last(), Some("warned"), "{outer}: {messages}");
+    }
+}
+
+#[test]
 fn run_inside_a_scheduled_command_fails_with_its_conflict_status() {
     let script = r#"
         "$Q" cron a '* * * * * *' bash -c '"$Q" run -E 9 a true; echo $? >>statuses' &

@@ -142,7 +142,7 @@ fn options_of_the_separate_read_write_lock_are_usage_errors() {
     let fleet = used_fleet(1);
     for option in ["--read", "--write"] {
         for command in [format!("run {option} job echo"), format!("run job {option} -- echo")] {
-            assert_fails(&fleet, &command, 64, &[option]);
+            assert_fails(&fleet, &command, 64, &[option, "passes -s", "stop all writers"]);
         }
     }
 }

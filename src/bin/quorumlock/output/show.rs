@@ -127,8 +127,11 @@ fn holder_name(holder: &Holder) -> &str {
 
 /// Describes a whole lock by one of its holders.
 pub(crate) fn held_by(holder: &Holder) -> String {
-    let readers = if holder.is_reader() { "readers, including " } else { "" };
-    format!("held by {readers}{}", holder_name(holder))
+    match (holder.is_reader(), holder.is_revoked()) {
+        (true, true) => "held by readers, including a revoked one".to_owned(),
+        (true, false) => format!("held by readers, including {}", holder_name(holder)),
+        (false, _) => format!("held by {}", holder_name(holder)),
+    }
 }
 
 /// Names one holder in a sentence about that acquisition alone.

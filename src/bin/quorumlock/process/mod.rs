@@ -22,6 +22,7 @@ pub(crate) use self::{
     launcher::exec,
     program::check_command,
     signals::{Signals, exit_by_interrupt, not_ignored},
+    tree::is_ancestor,
     watcher::watch,
     witness::{Witness, witness},
 };

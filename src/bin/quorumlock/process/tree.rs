@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
+    fs, iter,
     path::Path,
     process,
 };
@@ -138,6 +138,12 @@ fn take_children(
         children.extend(Process::read(id).or_else(|| Process::hidden(id, parent.id, origin)));
     }
     children
+}
+
+/// Whether this process descends from the process `id`.
+pub(crate) fn is_ancestor(id: i32) -> bool {
+    iter::successors(Process::current(), |process| Process::read(process.parent))
+        .any(|process| process.parent == id)
 }
 
 #[cfg(test)]

@@ -12,7 +12,10 @@ use rustix::system::uname;
 use tokio::time::sleep;
 
 use super::{mode::Mode, wait::Wait};
-use crate::{process::Claim, settings::servers::Fleet};
+use crate::{
+    process::{Claim, is_ancestor},
+    settings::servers::Fleet,
+};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How many reads may fail although the nodes vote. A missing permission must not block the run.
@@ -25,8 +28,10 @@ pub(super) enum Nesting {
     None,
     /// This run and an enclosing one are readers. A waiting writer is blocked by the enclosing one.
     ReaderInReader,
-    /// The lock cannot be granted before an enclosing run ends.
-    Deadlock,
+    /// This run is a writer, and an enclosing one is a reader.
+    WriterInReader,
+    /// An enclosing run is a writer, or the enclosing runs hold every permit.
+    Excluded,
 }
 
 /// What distinguishes this process from the other holders of a lock.
@@ -66,13 +71,14 @@ impl Claimant {
                     return Nesting::None;
                 }
             }
-            return Nesting::Deadlock;
+            return Nesting::Excluded;
         }
 
         match self.enclosing_holder(locker, name, wait).await {
             None => Nesting::None,
-            Some(outer) if outer.is_reader() && mode == Mode::Shared => Nesting::ReaderInReader,
-            Some(_) => Nesting::Deadlock,
+            Some(outer) if !outer.is_reader() => Nesting::Excluded,
+            Some(_) if mode == Mode::Shared => Nesting::ReaderInReader,
+            Some(_) => Nesting::WriterInReader,
         }
     }
 
@@ -111,9 +117,24 @@ impl Claimant {
     }
 }
 
+/// Whether a holder of `lock` has the default identity of an ancestor process. This also works without
+/// a claim, as under `sudo`. It is no proof, because containers can share a host name.
+pub(super) async fn seems_nested(locker: &Locker, lock: &str) -> bool {
+    let holders = locker.holders_of([lock]).await.unwrap_or_default();
+    let own_host = host_name();
+    holders
+        .iter()
+        .filter_map(|(_, holder)| holder.identity().rsplit_once(':'))
+        .any(|(host, id)| host == own_host && id.parse().is_ok_and(is_ancestor))
+}
+
 /// The identity that the library stores if none is configured.
 fn default_identity() -> String {
+    format!("{}:{}", host_name(), process::id())
+}
+
+fn host_name() -> String {
     let mut host = uname().nodename().to_string_lossy().into_owned();
     host.retain(|c| !c.is_whitespace() && !c.is_control());
-    format!("{host}:{}", process::id())
+    host
 }

@@ -61,6 +61,9 @@ pub(in crate::client) fn describe(holder: &Holder) -> Option<String> {
     if holder.is_detached() {
         return Some("detached, and held until its ticket is resumed or expires".to_owned());
     }
+    if holder.is_reader() && holder.is_revoked() {
+        return Some("held by readers, including a revoked one".to_owned());
+    }
     let identity: String = holder.identity().chars().take(MAX_IDENTITY).collect();
     if identity.is_empty() {
         return None;

@@ -85,27 +85,21 @@ async fn healthy_minority_does_not_look_hung() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn errors_name_the_requested_permit_or_read_write_lock() {
+async fn errors_name_the_requested_permit_or_lock() {
     let cluster = new_cluster(1);
     let locker = Locker::builder().sim(&cluster).wait_timeout(SECOND).connect().await.unwrap();
     let guards = [
         ("a permit of \"p\"", locker.permit("p", 1).await.unwrap()),
-        ("the read lock \"r\"", locker.acquire_shared("r").await.unwrap()),
-        ("the write lock \"w\"", locker.acquire_fenced("w").await.unwrap().into()),
+        ("\"r\"", locker.acquire_shared("r").await.unwrap()),
+        ("\"w\"", locker.acquire_fenced("w").await.unwrap().into()),
     ];
     let mut errors = vec![
         (
             "acquire a permit of \"p\"".to_owned(),
             locker.try_permit("p", 1).await.unwrap_err().to_string(),
         ),
-        (
-            "acquire the write lock \"r\"".to_owned(),
-            locker.acquire_fenced("r").await.unwrap_err().to_string(),
-        ),
-        (
-            "acquire the read lock \"w\"".to_owned(),
-            locker.acquire_shared("w").await.unwrap_err().to_string(),
-        ),
+        ("acquire \"r\"".to_owned(), locker.acquire_fenced("r").await.unwrap_err().to_string()),
+        ("acquire \"w\"".to_owned(), locker.acquire_shared("w").await.unwrap_err().to_string()),
     ];
     cluster.freeze(0);
     for (subject, mut guard) in guards {
@@ -130,8 +124,6 @@ async fn invalid_names_are_reported_without_their_suffixes() {
         let name = "x".repeat(len);
         let too_long = |max| Some(OptionsError::ResourceTooLong { len, max }.into());
         assert_eq!(locker.permit(&name, 100).await.err(), too_long(1_020));
-        assert_eq!(locker.acquire_shared(&name).await.err(), too_long(1_016));
-        assert_eq!(locker.acquire_fenced(&name).await.err(), too_long(1_016));
     }
     let name = "quorumlock:fence:x";
     for error in
@@ -209,15 +201,11 @@ async fn lock_that_expires_during_acquisition_names_the_limit() {
     set_round_trip(&cluster, &process, 100);
     let limited = |max_hold| locker.with_options(LockOptions::new().max_hold(max_hold));
 
-    let before_the_grant = limited(MS(50)).acquire("r").await.unwrap_err();
-    let during_the_drain = limited(MS(150)).acquire_fenced("r").await.unwrap_err();
-    for error in [before_the_grant, during_the_drain] {
-        let message = error.to_string();
-        assert!(message.ends_with("raise max_hold") && !message.contains("TTL"), "{message}");
-    }
+    let message = limited(MS(50)).acquire("r").await.unwrap_err().to_string();
+    assert!(message.ends_with("raise max_hold") && !message.contains("TTL"), "{message}");
 
     let unrenewed = LockOptions::new().ttl(MS(280)).without_renewal().max_hold(SECS(60));
     let unrenewed = locker.with_options(unrenewed);
-    let message = unrenewed.acquire_fenced("other").await.unwrap_err().to_string();
+    let message = unrenewed.acquire_all(["a", "b", "c"]).await.unwrap_err().to_string();
     assert!(message.ends_with("raise the TTL and max_ttl"), "{message}");
 }

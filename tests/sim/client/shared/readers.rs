@@ -345,6 +345,20 @@ async fn once_waits_for_readers_unless_the_job_has_run() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn job_that_may_not_wait_does_not_queue_behind_readers() {
+    for locker in backends().await {
+        let _reader = locker.acquire_shared("r").await.unwrap();
+        let hasty = locker.with_options(LockOptions::new().wait_timeout(Duration::ZERO));
+        let (result, waited) = timed(once(&hasty)).await;
+        assert!(
+            matches!(result, Err(OnceError::Acquire(AcquireError::Contended(_)))),
+            "{result:?}"
+        );
+        assert!(waited < MS(100), "{waited:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn schedule_runs_between_overlapping_readers() {
     for locker in backends().await {
         let runs = Cell::new(0);

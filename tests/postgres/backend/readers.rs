@@ -43,6 +43,24 @@ async fn row_of_the_lock_expires_with_its_last_reader() {
 }
 
 #[tokio::test]
+async fn reader_queues_behind_a_waiting_reader_after_the_others_have_expired() {
+    let (server, _locker) = start().await;
+    let wait = |function: &str, digit: char| {
+        let claim = format!("{LOCK}, repeat('{digit}', 32)::uuid");
+        server.sql(&format!("SELECT quorumlock.{function}({claim}, 'x', 30000, true, NULL)"))
+    };
+    join(&server, '1', 30_000);
+    wait("acquire", '2');
+    wait("acquire_shared", '3');
+    server.sql(&format!("SELECT quorumlock.release({LOCK}, repeat('2', 32)::uuid)"));
+    server
+        .sql("UPDATE quorumlock.locks SET expires_at = clock_timestamp() WHERE owner IS NOT NULL");
+
+    let reply = wait("acquire_shared", '4');
+    assert!(reply.starts_with("busy "), "{reply}");
+}
+
+#[tokio::test]
 async fn release_waits_for_a_renewal_that_is_still_committing() {
     let (server, locker) = start().await;
     let short = join(&server, '1', 20_000);

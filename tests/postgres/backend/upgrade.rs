@@ -138,6 +138,18 @@ async fn blocked_upgrade_of_revision_3_delays_only_readers() {
 }
 
 #[tokio::test]
+async fn role_that_only_lists_locks_can_list_readers_after_the_upgrade() {
+    let server = Postgres::start();
+    install(&server, REVISION_3);
+    server.sql(
+        "CREATE USER viewer; GRANT USAGE ON SCHEMA quorumlock TO viewer;
+        GRANT SELECT ON ALL TABLES IN SCHEMA quorumlock TO viewer",
+    );
+    server.sql(&format!("SET ROLE owner; {POSTGRES_UPGRADE}"));
+    assert_eq!(server.sql("SET ROLE viewer; SELECT count(*) FROM quorumlock.readers('a')"), "0");
+}
+
+#[tokio::test]
 async fn unused_revision_2_is_quarantined() {
     let server = Postgres::start();
     server.sql(REVISION_2);

@@ -89,7 +89,8 @@ BEGIN
 
     SELECT ticket INTO own_position FROM quorumlock.waiters WHERE owner = p_owner;
     SELECT count(*) INTO ahead FROM quorumlock.waiting_writers(p_name) writer WHERE (writer >= own_position) IS NOT TRUE;
-    SELECT * INTO l FROM quorumlock.locks WHERE name = p_name AND owner = '00000000000000000000000000000000';
+    SELECT * INTO l FROM quorumlock.locks
+    WHERE name = p_name AND owner = '00000000000000000000000000000000' AND expires_at > clock_timestamp();
 
     -- A retry of a reader that has already joined passes any later writer.
     IF FOUND AND (ahead = 0 OR EXISTS (SELECT FROM quorumlock.locks WHERE name = own_name AND owner = p_owner AND token = l.token)) THEN
@@ -186,6 +187,9 @@ CREATE OR REPLACE VIEW quorumlock.holders AS
         (SELECT count(*) FROM quorumlock.waiters w WHERE w.name = l.name AND w.expires_at > now()) AS waiters
     FROM quorumlock.locks l WHERE expires_at > clock_timestamp() AND name < decode('ff', 'hex');
 
+-- A role that may only list locks needs these. They have the privileges of their caller.
+GRANT EXECUTE ON FUNCTION quorumlock.reader_name, quorumlock.readers TO PUBLIC;
+
 -- Clients refuse a schema with a function that they may not call, so these get the privileges of acquire().
 DO $$
 DECLARE
@@ -195,8 +199,7 @@ BEGIN
         FROM pg_proc, aclexplode(coalesce(proacl, acldefault('f', proowner)))
         WHERE pronamespace = 'quorumlock'::regnamespace AND proname = 'acquire'
     LOOP
-        EXECUTE 'GRANT EXECUTE ON FUNCTION quorumlock.reader_name, quorumlock.readers, quorumlock.waiting_writers, '
-            'quorumlock.cover, quorumlock.share, quorumlock.acquire_shared, quorumlock.extend_shared, '
-            'quorumlock.release_shared TO ' || grantee_name;
+        EXECUTE 'GRANT EXECUTE ON FUNCTION quorumlock.waiting_writers, quorumlock.cover, quorumlock.share, '
+            'quorumlock.acquire_shared, quorumlock.extend_shared, quorumlock.release_shared TO ' || grantee_name;
     END LOOP;
 END $$;

@@ -136,14 +136,18 @@ pub async fn exclude_writers(
     resource: &str,
     reader: &SharedGuard,
 ) -> Result<(), CheckError> {
+    let mut tries = 1_usize;
     // The session may have `autocommit` off, so the statement needs a transaction.
-    match begin(pool, resource, reader.token()).boxed().await {
-        Ok(transaction) => {
-            run_to_end(async move { Ok(transaction.commit().await?) }.boxed()).boxed().await
+    let transaction = loop {
+        match begin(pool, resource, reader.token()).boxed().await {
+            Err(error) if error.is_stale() => return Ok(()),
+            // Readers deadlock if the writer that they wait for rolls back the fence's first row.
+            Err(error) if error.is_retryable() && tries < sql_rules::READER_TRIES => {}
+            result => break result?,
         }
-        Err(error) if error.is_stale() => Ok(()),
-        Err(error) => Err(error),
-    }
+        tries = tries.saturating_add(1);
+    };
+    run_to_end(async move { Ok(transaction.commit().await?) }.boxed()).boxed().await
 }
 
 async fn raise_fence(

@@ -1,8 +1,8 @@
 //! Safe update mode, and the classification of error codes.
 
 use quorumlock::{
-    FencingToken,
-    fenced::sqlx::mysql::{MIGRATION, check},
+    FencingToken, Locker,
+    fenced::sqlx::mysql::{MIGRATION, check, exclude_writers},
     store::{Entry, MySqlStore, Probe, Store, StoreError},
 };
 use sqlx::{Executor, MySqlPool, mysql::MySqlPoolOptions};
@@ -125,4 +125,20 @@ async fn conflicts_of_a_fencing_check_are_retryable() {
         let checked = check(pool.begin().await.unwrap(), "a", FencingToken::new(1)).await;
         assert_eq!(checked.unwrap_err().is_retryable(), is_retryable, "{code}");
     }
+}
+
+#[tokio::test]
+async fn reader_raises_the_fence_despite_conflicts() {
+    let server = without_binary_log();
+    server.sql(MIGRATION);
+    let pool = single_connection(&server).await;
+    fail_insertions(&server, "quorumlock_fence", 1020, 2);
+
+    let locker = Locker::open("memory://").await.unwrap();
+    let read = locker.run_shared("a", async |guard| {
+        exclude_writers(&pool, "a", guard).await?;
+        anyhow::Ok(guard.token())
+    });
+    let token = read.await.unwrap();
+    assert_eq!(server.sql("SELECT fence FROM quorumlock_fence"), token.to_string());
 }

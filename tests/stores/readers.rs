@@ -1,6 +1,6 @@
 //! Readers on a store, whose writes all go to one entry.
 
-use std::{mem, pin::pin, time::Duration};
+use std::{cell::RefCell, mem, pin::pin, time::Duration};
 
 use futures::future::join_all;
 use quorumlock::{LockOptions, Locker, sim::SimCluster};
@@ -140,6 +140,60 @@ async fn reader_that_expects_a_new_name_waits_for_a_queued_writer() {
 
     reader.acquire("new").await.unwrap().release().await.unwrap();
     assert!(reader.try_acquire_shared("x").await.unwrap_err().is_contended());
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_reader_goes_before_later_writers() {
+    let [holder, first, reader, last] = Model::default().clients().await;
+    let holding = holder.acquire_shared("x").await.unwrap();
+    let order = RefCell::new(Vec::new());
+    let enter = async |locker: &Locker, arrival: u64, is_reader: bool| {
+        sleep(SECS(arrival)).await;
+        let guard =
+            if is_reader { locker.acquire_shared("x").await } else { locker.acquire("x").await };
+        order.borrow_mut().push(arrival);
+        sleep(SECOND).await;
+        guard.unwrap().release().await.unwrap();
+    };
+    tokio::join!(enter(&first, 1, false), enter(&reader, 2, true), enter(&last, 3, false), async {
+        sleep(SECS(10)).await;
+        drop(holding);
+    });
+    assert_eq!(order.into_inner(), [1, 2, 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn arriving_readers_do_not_keep_a_crashed_writer_alive() {
+    let (model, cluster) = (Model::default(), SimCluster::with_seed(1, 7));
+    let process = cluster.client();
+    let writer = model.builder_in(&process).connect().await.unwrap();
+    let [holder] = model.clients().await;
+    let readers: [Locker; 8] = model.clients().await;
+    let _holding = holder.acquire_shared("x").await.unwrap();
+    let mut writing = pin!(process.run(writer.acquire("x")));
+    timeout(SECOND, &mut writing).await.unwrap_err();
+    process.kill();
+
+    let arrivals = readers.iter().zip(0..).map(async |(reader, second)| {
+        sleep(SECS(second)).await;
+        timeout(SECS(5), reader.acquire_shared("x")).await.unwrap().unwrap()
+    });
+    join_all(arrivals).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn downgrade_lets_no_reader_pass_a_writer_that_has_waited_for_long() {
+    let [holder, writer, queued, late] = Model::default().clients().await;
+    let holding = holder.acquire_fenced("x").await.unwrap();
+    let mut writing = pin!(writer.acquire("x"));
+    timeout(SECOND, &mut writing).await.unwrap_err();
+    let mut reading = pin!(queued.acquire_shared("x"));
+    timeout(SECS(10), &mut reading).await.unwrap_err();
+
+    // The writer is not polled, so it has not noticed the downgrade yet.
+    let _holding = holder.downgrade(holding).await.unwrap();
+    assert!(late.try_acquire_shared("x").await.unwrap_err().is_contended());
+    timeout(SECS(3), &mut reading).await.unwrap_err();
 }
 
 #[tokio::test(start_paused = true)]

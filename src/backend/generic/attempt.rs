@@ -51,11 +51,15 @@ pub(super) struct Refusal {
     pub(super) has_conflicted: bool,
 }
 
-/// The version of the wait queue, and when its first read returned.
+/// The version of the wait queue, and since when its writers have shown no sign of life.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct QueueObservation {
     pub(super) version: Option<u64>,
+    /// `None` unless readers have the lock, because writers send no heartbeats otherwise.
+    writers: Option<u64>,
+    /// When a read first showed these `writers`, and for how long they had been unchanged by then.
     since: Moment,
+    earlier: Duration,
 }
 
 impl Refusal {
@@ -111,7 +115,6 @@ impl Request {
             // Track when this version was first seen, which gives a lower bound on its age.
             self.seen = lock.as_ref().map(|lock| Observation::after(self.seen, lock, now));
             let queue = self.read_queue(claim, lock.as_ref()).await?;
-            let (seen_queue, queue_age) = self.observe(&queue);
             if claim.is_reader && !skips_read && self.earlier_writers.is_none() {
                 self.earlier_writers = Some(queue.ahead_of(&id).map(str::to_owned).collect());
             }
@@ -121,9 +124,10 @@ impl Request {
             let readers = lock.as_ref().and_then(|lock| self.store.calls.readers_of(lock));
             let mut turn = self.turn(claim, lock.as_ref(), now, ahead);
             let has_readers = readers.is_some() && matches!(turn, Turn::Held(_));
+            let (seen_queue, silence) = self.observe(&queue, has_readers);
             let is_beside_readers = claim.is_reader && has_readers;
             if is_beside_readers && !readers.as_ref().is_some_and(Readers::is_full) {
-                turn = self.reader_turn(&queue, queue_age);
+                turn = self.reader_turn(&queue, silence);
             }
 
             let owner = lock.as_ref().and_then(owner_of);
@@ -143,13 +147,13 @@ impl Request {
                 has_conflicted: false,
             };
 
-            // 3. If it is another claim's turn, a waiter joins the queue. Beside readers, only writers do,
-            // so that a change of the queue shows that one of them is alive.
+            // 3. If it is another claim's turn, a waiter joins the queue.
             if turn != Turn::Ours {
-                if !self.waits || is_beside_readers {
+                if !self.waits {
                     return Ok(Attempt::Refused(refusal));
                 }
-                let must_refresh = has_readers && queue_age >= HEARTBEAT;
+                let must_refresh =
+                    has_readers && !claim.is_reader && silence.max(queue.age) >= HEARTBEAT;
                 let has_joined = self.join(claim, &queue, &id, must_refresh).await?;
                 return Ok(Attempt::Refused(Refusal { has_conflicted: !has_joined, ..refusal }));
             }
@@ -158,7 +162,7 @@ impl Request {
             if let Some(written) = self.write_lock(claim, lock.as_ref()).await? {
                 // A reader that joins others leaves the live writers in the queue.
                 let has_joined_readers =
-                    claim.is_reader && readers.is_some() && queue_age < WRITER_TIMEOUT;
+                    claim.is_reader && readers.is_some() && silence < WRITER_TIMEOUT;
                 let replaced = lock.as_ref().filter(|_| !has_joined_readers);
                 if let Some(replaced) = replaced.filter(|_| !is_beside_readers) {
                     self.log_takeover(claim, replaced, ahead);
@@ -185,21 +189,27 @@ impl Request {
         }
     }
 
-    /// Returns the observation of a queue that has just been read, and a lower bound on its age.
-    fn observe(&mut self, queue: &Queue) -> (QueueObservation, Duration) {
+    /// Returns the observation of a queue that has just been read, and a lower bound on how long its
+    /// writers have been silent.
+    fn observe(&mut self, queue: &Queue, has_readers: bool) -> (QueueObservation, Duration) {
         let now = self.store.calls.clock.now();
-        let unchanged = self.seen_queue.filter(|seen| seen.version == queue.version);
-        let seen = unchanged.unwrap_or(QueueObservation { version: queue.version, since: now });
+        let writers = has_readers.then(|| queue.writers_digest());
+        let (since, earlier) = match self.seen_queue.filter(|seen| seen.version.is_some()) {
+            Some(seen) if seen.writers == writers => (seen.since, seen.earlier),
+            Some(_) => (now, Duration::ZERO),
+            None => (now, queue.age),
+        };
+        let seen = QueueObservation { version: queue.version, writers, since, earlier };
         self.seen_queue = Some(seen);
-        (seen, queue.age.max(now.since(seen.since)))
+        (seen, earlier.saturating_add(now.since(since)))
     }
 
     /// Returns a reader's turn while other readers have the lock. It waits only for the live writers
     /// that were queued at its first attempt, because later ones could keep it out for ever.
-    fn reader_turn(&self, queue: &Queue, queue_age: Duration) -> Turn {
+    fn reader_turn(&self, queue: &Queue, silence: Duration) -> Turn {
         let earlier = self.earlier_writers.as_deref().unwrap_or_default();
         let is_behind_writer = queue.ids().any(|id| earlier.iter().any(|writer| writer == id));
-        let left = WRITER_TIMEOUT.saturating_sub(queue_age);
+        let left = WRITER_TIMEOUT.saturating_sub(silence);
         if is_behind_writer && !left.is_zero() { Turn::Reserved(left) } else { Turn::Ours }
     }
 

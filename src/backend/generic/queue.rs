@@ -4,10 +4,13 @@
 //! so the writes of a slower client can conflict forever. That client then leaves its ID in a second
 //! entry, the *requests*, and the next waiter adds it to the queue.
 //!
-//! A reader's ID ends in `+`. While readers have the lock, only writers add themselves to the queue,
-//! and rewrite it every second. Readers pass the writers of a queue that stays unchanged.
+//! A reader's ID ends in `+`. While readers have the lock, one waiting writer per second appends a new
+//! `.<stamp>` to its ID. Readers pass the writers if none of their entries changes.
 
-use std::time::Duration;
+use std::{
+    hash::{DefaultHasher, Hash, Hasher},
+    time::Duration,
+};
 
 use super::calls::{TRIES, Timed, too_many_conflicts};
 use crate::{
@@ -21,9 +24,10 @@ const LINGER: Duration = Duration::from_secs(60);
 pub(super) const REFRESH_AFTER: Duration = Duration::from_secs(30);
 /// How often waiting writers rewrite the queue while readers have the lock.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
-/// Readers ignore the writers in a queue that has not changed for this long.
+/// Readers ignore the writers if none of their entries has changed for this long.
 pub(super) const WRITER_TIMEOUT: Duration = Duration::from_secs(4);
 const READER_MARK: char = '+';
+const STAMP_MARK: char = '.';
 /// The TTL of the second entry.
 const REQUEST_TTL: Duration = Duration::from_secs(2);
 /// Later waiters are not queued, and count all of these as ahead.
@@ -63,8 +67,33 @@ impl Queue {
         Self { version, ids, age }
     }
 
-    pub(super) fn ids(&self) -> impl Iterator<Item = &str> {
+    /// Returns the IDs with their stamps.
+    fn entries(&self) -> impl Iterator<Item = &str> {
         self.ids.split_ascii_whitespace()
+    }
+
+    pub(super) fn ids(&self) -> impl Iterator<Item = &str> {
+        self.entries().map(id_of)
+    }
+
+    /// Returns a number that changes when a writer comes, goes or renews its stamp.
+    pub(super) fn writers_digest(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        for writer in self.entries().filter(|entry| !entry.ends_with(READER_MARK)) {
+            writer.hash(&mut hasher);
+        }
+        hasher.finish()
+    }
+
+    /// Rewrites a queue that has waiters, which resets its age.
+    pub(super) async fn touch(store: &Timed, key: &str) -> Result<(), NodeFailure> {
+        let queue = Self::read(store, key).await?;
+        let entries: Vec<&str> = queue.entries().collect();
+        // After a conflict, another client has rewritten it.
+        if !entries.is_empty() {
+            queue.replace(store, key, &entries).await?;
+        }
+        Ok(())
     }
 
     /// Returns the earlier waiters for which `id` must wait. For a reader, those are only the writers.
@@ -76,7 +105,7 @@ impl Queue {
     /// Adds a waiter to this version of the queue, or refreshes it. Returns `false` on a conflict.
     ///
     /// `is_starved` means that the waiter's writes keep conflicting. After another conflict, it
-    /// leaves its ID in the second entry, as a request to be added.
+    /// leaves its ID in the second entry, as a request to be added. `must_refresh` renews its stamp.
     pub(super) async fn join(
         &self,
         store: &Timed,
@@ -85,7 +114,10 @@ impl Queue {
         is_starved: bool,
         must_refresh: bool,
     ) -> Result<bool, NodeFailure> {
-        let mut ids: Vec<&str> = self.ids().collect();
+        let stamped = format!("{id}{STAMP_MARK}{}", self.version.unwrap_or_default());
+        let restamp =
+            |entry| if must_refresh && id_of(entry) == id { stamped.as_str() } else { entry };
+        let mut ids: Vec<&str> = self.entries().map(restamp).collect();
         // If the waiter is already queued or the queue is full, a write is only needed to keep an
         // old queue from expiring. A waiter that does not fit waits without a place.
         let needs_write = must_refresh || self.age >= REFRESH_AFTER || can_add(&ids, id);
@@ -142,7 +174,8 @@ impl Queue {
         let mut latest = None;
         for _ in 0..TRIES {
             let queue = latest.as_ref().unwrap_or(self);
-            let rest: Vec<&str> = queue.ids().filter(|id| !removed.contains(id)).collect();
+            let rest: Vec<&str> =
+                queue.entries().filter(|entry| !removed.contains(&id_of(entry))).collect();
             let is_unchanged = rest.len() == queue.ids().count();
             if is_unchanged || queue.replace(store, key, &rest).await? {
                 return Ok(());
@@ -155,5 +188,9 @@ impl Queue {
 
 /// Whether the list lacks `id` and has room for it.
 fn can_add(ids: &[&str], id: &str) -> bool {
-    !ids.contains(&id) && ids.len() < MAX_QUEUED
+    !ids.iter().any(|entry| id_of(entry) == id) && ids.len() < MAX_QUEUED
+}
+
+fn id_of(entry: &str) -> &str {
+    entry.split_once(STAMP_MARK).map_or(entry, |(id, _)| id)
 }

@@ -43,6 +43,10 @@ impl Claim {
 
             let Some(lock) = store.get(&self.key).await? else { return Ok(None) };
             let (mut readers, Some(own)) = self.split(store, &lock) else { return Ok(None) };
+            if Readers::of(&lock).is_none() {
+                // Before a downgrade, the waiting writers sent no heartbeats, so they would seem dead.
+                Queue::touch(store, &self.queue_key).await.ok();
+            }
             readers.add(Reader {
                 stamp: self.next_stamp(),
                 remaining: own.remaining.max(ttl),

@@ -88,12 +88,6 @@ local function insert_reader(readers, value, deadline)
   end
 end
 
--- Lists a reader for at least `ttl`. A revoked one stays revoked.
-local function keep_reader(readers, value, ttl)
-  local stored, deadline = remove_reader(readers, value)
-  insert_reader(readers, stored or value, math.max(deadline or 0, readers.now + ttl))
-end
-
 local function is_closed(readers)
   return readers.closed_until > readers.now
 end

@@ -5,6 +5,12 @@
 
 -- include reader_list.lua
 
+-- Lists a reader for at least `ttl`. A revoked one stays revoked.
+local function keep_reader(readers, value, ttl)
+  local stored, deadline = remove_reader(readers, value)
+  insert_reader(readers, stored or value, math.max(deadline or 0, readers.now + ttl))
+end
+
 -- Stores the readers, and mirrors them. The request's `is_shared` keeps later steps from assuming a single owner.
 local function write_readers(request, readers)
   request.is_shared = true

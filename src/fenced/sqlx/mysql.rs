@@ -1,7 +1,7 @@
 //! Checks fencing tokens inside MySQL transactions.
 
 use futures::FutureExt;
-use sqlx::{MySql, MySqlConnection, MySqlPool, Transaction};
+use sqlx::{MySql, MySqlConnection, MySqlPool, Transaction, mysql::MySqlDatabaseError};
 
 use super::{
     error::CheckError,
@@ -142,12 +142,21 @@ pub async fn exclude_writers(
         match begin(pool, resource, reader.token()).boxed().await {
             Err(error) if error.is_stale() => return Ok(()),
             // Readers deadlock if the writer that they wait for rolls back the fence's first row.
-            Err(error) if error.is_retryable() && tries < sql_rules::READER_TRIES => {}
+            Err(error) if is_conflict(&error) && tries < sql_rules::READER_TRIES => {}
             result => break result?,
         }
         tries = tries.saturating_add(1);
     };
     run_to_end(async move { Ok(transaction.commit().await?) }.boxed()).boxed().await
+}
+
+/// A lock wait timeout is retryable too, but it is the operator's limit.
+fn is_conflict(error: &CheckError) -> bool {
+    const LOCK_WAIT_TIMEOUT: u16 = 1205;
+
+    let CheckError::Database(sqlx::Error::Database(cause)) = error else { return false };
+    let number = cause.try_downcast_ref::<MySqlDatabaseError>().map(MySqlDatabaseError::number);
+    error.is_retryable() && number != Some(LOCK_WAIT_TIMEOUT)
 }
 
 async fn raise_fence(

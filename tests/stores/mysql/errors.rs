@@ -128,17 +128,22 @@ async fn conflicts_of_a_fencing_check_are_retryable() {
 }
 
 #[tokio::test]
-async fn reader_raises_the_fence_despite_conflicts() {
+async fn reader_repeats_its_fence_after_a_conflict_but_not_a_timeout() {
     let server = without_binary_log();
     server.sql(MIGRATION);
     let pool = single_connection(&server).await;
-    fail_insertions(&server, "quorumlock_fence", 1020, 2);
-
     let locker = Locker::open("memory://").await.unwrap();
-    let read = locker.run_shared("a", async |guard| {
-        exclude_writers(&pool, "a", guard).await?;
-        anyhow::Ok(guard.token())
-    });
-    let token = read.await.unwrap();
+    let read = || {
+        locker.run_shared("a", async |guard| {
+            exclude_writers(&pool, "a", guard).await?;
+            anyhow::Ok(guard.token())
+        })
+    };
+
+    fail_insertions(&server, "quorumlock_fence", 1205, 1);
+    read().await.unwrap_err();
+
+    fail_insertions(&server, "quorumlock_fence", 1020, 2);
+    let token = read().await.unwrap();
     assert_eq!(server.sql("SELECT fence FROM quorumlock_fence"), token.to_string());
 }

@@ -105,6 +105,7 @@ fn with_upgrade_tip(mut error: clap::Error) -> clap::Error {
     };
     if ["--read", "--write"].contains(&option.as_str()) {
         error.remove(ContextKind::SuggestedArg);
+        error.remove(ContextKind::Usage);
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![TIP.into()]));
     }
     error

@@ -59,6 +59,11 @@ fn nested_run_without_the_variable_warns_of_a_deadlock() {
         );
         let (printed, messages) = bash(&fleet, &script);
         assert_eq!(printed.lines().last(), Some("warned"), "{outer}: {messages}");
+
+        let script =
+            format!(r#""$Q" run {outer} a env -u QUORUMLOCK_ENCLOSING "$Q" run -n a true"#);
+        let (_, messages) = bash(&fleet, &script);
+        assert!(messages.contains("not reentrant"), "{outer}: {messages}");
     }
 }
 

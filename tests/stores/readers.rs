@@ -182,6 +182,22 @@ async fn arriving_readers_do_not_keep_a_crashed_writer_alive() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn readers_that_give_up_do_not_keep_a_crashed_writer_alive() {
+    let (model, cluster) = (Model::default(), SimCluster::with_seed(1, 7));
+    let process = cluster.client();
+    let writer = model.builder_in(&process).connect().await.unwrap();
+    let [holder, reader] = model.clients().await;
+    let _holding = holder.acquire_shared("x").await.unwrap();
+    let mut writing = pin!(process.run(writer.acquire("x")));
+    timeout(SECOND, &mut writing).await.unwrap_err();
+    process.kill();
+
+    let hasty = reader.with_options(LockOptions::new().wait_timeout(SECOND));
+    let enter = async { while hasty.acquire_shared("x").await.is_err() {} };
+    timeout(SECS(5), enter).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn downgrade_lets_no_reader_pass_a_writer_that_has_waited_for_long() {
     let [holder, writer, queued, late] = Model::default().clients().await;
     let holding = holder.acquire_fenced("x").await.unwrap();
@@ -202,7 +218,7 @@ async fn later_writers_do_not_keep_a_reader_out() {
     let others = async {
         tokio::join!(
             async {
-                for round in 0.. {
+                for round in 0..1_000 {
                     read_for(&long_reader, MS(5_000 + round * 37 % 500)).await;
                 }
             },

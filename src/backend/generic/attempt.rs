@@ -20,7 +20,7 @@ use super::{
     claim::{Claim, Phase, Written},
     holder::owner_of,
     monitor::try_scratch,
-    queue::{HEARTBEAT, Queue, WRITER_TIMEOUT},
+    queue::{Age, HEARTBEAT, Queue, WRITER_TIMEOUT},
     readers::Readers,
     turn::{self, Observation, Turn},
 };
@@ -305,7 +305,7 @@ impl Request {
 
         // A starved waiter may have left a request for other waiters to queue it.
         claim.withdraw_request(&self.store).await?;
-        queue.remove(&self.store, &claim.queue_key, &removed).await
+        queue.remove(&self.store, &claim.queue_key, &removed, Age::Reset).await
     }
 
     /// Logs a grant that did not follow a release or the order of the queue.

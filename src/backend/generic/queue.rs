@@ -5,7 +5,8 @@
 //! entry, the *requests*, and the next waiter adds it to the queue.
 //!
 //! A reader's ID ends in `+`. While readers have the lock, one waiting writer per second appends a new
-//! `.<stamp>` to its ID. Readers pass the writers if none of their entries changes.
+//! `.<stamp>` to its ID. Readers pass the writers if none of their entries changes. A reader that comes
+//! or gives up must not hide that from the next one, so its write shortens the TTL by the queue's age.
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
@@ -37,8 +38,22 @@ pub(super) const MAX_QUEUED: usize = 100;
 pub(super) struct Queue {
     pub(super) version: Option<u64>,
     ids: String,
-    /// A lower bound on the time since the last write.
+    /// A lower bound on the time since the last write that reset the age.
     pub(super) age: Duration,
+}
+
+/// What a write does to the queue's age.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Age {
+    Reset,
+    Keep,
+}
+
+impl Age {
+    /// The effect of a write with which the waiter `id` joins the queue or gives up.
+    pub(super) fn after_write_of(id: &str) -> Self {
+        if id.ends_with(READER_MARK) { Self::Keep } else { Self::Reset }
+    }
 }
 
 /// Returns an entry without a holder.
@@ -62,7 +77,7 @@ impl Queue {
 
     fn parse(stored: Stored) -> Self {
         let version = Some(stored.version);
-        let age = stored.age;
+        let age = LINGER.saturating_sub(stored.remaining());
         let ids = if stored.remaining().is_zero() { String::new() } else { stored.entry.data };
         Self { version, ids, age }
     }
@@ -91,7 +106,7 @@ impl Queue {
         let entries: Vec<&str> = queue.entries().collect();
         // After a conflict, another client has rewritten it.
         if !entries.is_empty() {
-            queue.replace(store, key, &entries).await?;
+            queue.replace(store, key, &entries, Age::Reset).await?;
         }
         Ok(())
     }
@@ -138,7 +153,7 @@ impl Queue {
                 ids.push(added);
             }
         }
-        let is_queued = self.replace(store, key, &ids).await?;
+        let is_queued = self.replace(store, key, &ids, Age::after_write_of(id)).await?;
 
         // Update the requests. A successful write has served them, so none remain. After a
         // conflict, they all remain, and a starved waiter adds its own.
@@ -155,12 +170,20 @@ impl Queue {
     }
 
     /// Replaces this version of the queue. Returns `false` on a conflict.
-    async fn replace(&self, store: &Timed, key: &str, ids: &[&str]) -> Result<bool, NodeFailure> {
+    async fn replace(
+        &self,
+        store: &Timed,
+        key: &str,
+        ids: &[&str],
+        age: Age,
+    ) -> Result<bool, NodeFailure> {
+        let kept_age = if age == Age::Keep { self.age.min(WRITER_TIMEOUT) } else { Duration::ZERO };
+        let entry = Entry::new(None, LINGER.saturating_sub(kept_age), ids.join(" "));
         match self.version {
             Some(version) if ids.is_empty() && store.calls.is_in_process() => {
                 store.delete(key, version).await
             }
-            version => Ok(store.put(key, version, &unheld(ids.join(" "))).await?.is_some()),
+            version => Ok(store.put(key, version, &entry).await?.is_some()),
         }
     }
 
@@ -170,6 +193,7 @@ impl Queue {
         store: &Timed,
         key: &str,
         removed: &[&str],
+        age: Age,
     ) -> Result<(), NodeFailure> {
         let mut latest = None;
         for _ in 0..TRIES {
@@ -177,7 +201,7 @@ impl Queue {
             let rest: Vec<&str> =
                 queue.entries().filter(|entry| !removed.contains(&id_of(entry))).collect();
             let is_unchanged = rest.len() == queue.ids().count();
-            if is_unchanged || queue.replace(store, key, &rest).await? {
+            if is_unchanged || queue.replace(store, key, &rest, age).await? {
                 return Ok(());
             }
             latest = Some(Self::read(store, key).await?);

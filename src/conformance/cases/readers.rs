@@ -316,12 +316,12 @@ async fn downgrade_admits_waiting_readers_but_no_writer(cx: &Context) {
         if is_resumed {
             writer = a.resume(&writer.detach(HOUR).await.unwrap()).await.unwrap();
         }
-        let writing = writer.cancellation_token();
+        let cancellation = writer.cancellation_token();
         let mut waiting = pin!(try_join_all([&a, &b].map(spawn_reader)));
         assert_waits(&mut waiting).await;
 
         let reader = a.downgrade(writer).await.unwrap();
-        assert!(writing.is_cancelled() && !reader.cancellation_token().is_cancelled());
+        assert!(cancellation.is_cancelled() && !reader.cancellation_token().is_cancelled());
         assert_eq!((reader.resource(), reader.fencing_token()), (LOCK, None));
         for other in waiting.await.unwrap() {
             other.unwrap().release().await.unwrap();

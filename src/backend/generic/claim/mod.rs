@@ -25,7 +25,7 @@ use std::{mem, sync::atomic::Ordering, time::Duration};
 use super::{
     calls::{TRIES, Timed, too_many_conflicts},
     holder,
-    queue::{self, Queue, unheld},
+    queue::{self, Age, Queue, unheld},
     readers::Readers,
 };
 use crate::{
@@ -201,7 +201,8 @@ impl Claim {
     async fn leave_queue(&mut self, store: &Timed) -> Result<(), NodeFailure> {
         if self.is_queued {
             let queue = Queue::read(store, &self.queue_key).await?;
-            queue.remove(store, &self.queue_key, &[&self.queue_id]).await?;
+            let age = Age::after_write_of(&self.queue_id);
+            queue.remove(store, &self.queue_key, &[&self.queue_id], age).await?;
             self.is_queued = false;
         }
         Ok(())
@@ -211,7 +212,7 @@ impl Claim {
         if self.has_request {
             let key = join_key(&self.queue_key);
             let requests = Queue::read(store, &key).await?;
-            requests.remove(store, &key, &[&self.queue_id]).await?;
+            requests.remove(store, &key, &[&self.queue_id], Age::Reset).await?;
             self.has_request = false;
         }
         Ok(())

@@ -78,7 +78,8 @@ pub fn child(arguments: &[&str]) {
 async fn enter(lockers: &[Locker], name: &str) -> Duration {
     let started = Instant::now();
     let mut readers = JoinSet::new();
-    for locker in lockers.iter().cycle().take(READERS).cloned() {
+    for locker in lockers.iter().cycle().take(READERS) {
+        let locker = locker.clone();
         let name = name.to_owned();
         readers.spawn(async move { shared::acquire(&locker, &name).await.expect("a reader") });
     }

@@ -37,9 +37,9 @@ pub fn run(plan: Plan, data: &mut Dataset) {
                 .map(|()| runtime.block_on(connect(builder(server.url()))).expect("connected"));
             let _guards = runtime.block_on(hold(&holder, others)).expect("readers");
 
-            let plain = AnyLocker::Ours(client.clone());
+            let exclusive = AnyLocker::Ours(client.clone());
             let overlapping = AnyLocker::Overlapping(client.clone(), LOCK);
-            let subjects = [(OURS, &plain), (SUBJECT, &overlapping)];
+            let subjects = [(OURS, &exclusive), (SUBJECT, &overlapping)];
             for round in 0..plan.pick(7, 2) {
                 for (subject, locker) in in_turn(&subjects, round) {
                     let lockers = slice::from_ref(locker);

@@ -164,7 +164,8 @@ async fn waiting_reader_goes_before_later_writers() {
 
 #[tokio::test(start_paused = true)]
 async fn arriving_readers_do_not_keep_a_crashed_writer_alive() {
-    let (model, cluster) = (Model::default(), SimCluster::with_seed(1, 7));
+    // The store reports no age, so the readers must measure it.
+    let (model, cluster) = (lagging(HOUR), SimCluster::with_seed(1, 7));
     let process = cluster.client();
     let writer = model.builder_in(&process).connect().await.unwrap();
     let [holder] = model.clients().await;

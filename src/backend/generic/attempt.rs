@@ -43,8 +43,6 @@ pub(super) struct Refusal {
     pub(super) owner: Option<OwnerId>,
     pub(super) has_readers: bool,
     pub(super) queue: QueueObservation,
-    /// For a reader, the writers that were queued at its first attempt.
-    pub(super) earlier_writers: Option<Arc<[String]>>,
     /// The number of earlier waiters.
     pub(super) ahead: usize,
     /// Whether a write to the queue or the lock conflicted.
@@ -92,7 +90,6 @@ pub(super) struct Request {
     pub(super) scratch_key: Option<String>,
     pub(super) seen: Option<Observation>,
     pub(super) seen_queue: Option<QueueObservation>,
-    pub(super) earlier_writers: Option<Arc<[String]>>,
     pub(super) was_new_name: Arc<AtomicBool>,
 }
 
@@ -115,9 +112,6 @@ impl Request {
             // Track when this version was first seen, which gives a lower bound on its age.
             self.seen = lock.as_ref().map(|lock| Observation::after(self.seen, lock, now));
             let queue = self.read_queue(claim, lock.as_ref()).await?;
-            if claim.is_reader && !skips_read && self.earlier_writers.is_none() {
-                self.earlier_writers = Some(queue.ahead_of(&id).map(str::to_owned).collect());
-            }
 
             // 2. Decide whose turn it is. A reader's turn beside other readers depends only on the queue.
             let ahead = queue.ahead_of(&id).count();
@@ -127,7 +121,7 @@ impl Request {
             let (seen_queue, silence) = self.observe(&queue, has_readers);
             let is_beside_readers = claim.is_reader && has_readers;
             if is_beside_readers && !readers.as_ref().is_some_and(Readers::is_full) {
-                turn = self.reader_turn(&queue, silence);
+                turn = reader_turn(ahead, silence);
             }
 
             let owner = lock.as_ref().and_then(owner_of);
@@ -142,7 +136,6 @@ impl Request {
                 owner,
                 has_readers,
                 queue: seen_queue,
-                earlier_writers: self.earlier_writers.clone(),
                 ahead,
                 has_conflicted: false,
             };
@@ -202,15 +195,6 @@ impl Request {
         let seen = QueueObservation { version: queue.version, writers, since, earlier };
         self.seen_queue = Some(seen);
         (seen, earlier.saturating_add(now.since(since)))
-    }
-
-    /// Returns a reader's turn while other readers have the lock. It waits only for the live writers
-    /// that were queued at its first attempt, because later ones could keep it out for ever.
-    fn reader_turn(&self, queue: &Queue, silence: Duration) -> Turn {
-        let earlier = self.earlier_writers.as_deref().unwrap_or_default();
-        let is_behind_writer = queue.ids().any(|id| earlier.iter().any(|writer| writer == id));
-        let left = WRITER_TIMEOUT.saturating_sub(silence);
-        if is_behind_writer && !left.is_zero() { Turn::Reserved(left) } else { Turn::Ours }
     }
 
     /// Takes the lock, provided that its entry is still `lock`. Returns `None` on a conflict.
@@ -320,6 +304,13 @@ impl Request {
             tracing::debug!(%node, lock = claim.name(), ahead, "earlier waiters missed their turn");
         }
     }
+}
+
+/// Returns a reader's turn while other readers have the lock. It waits for the `ahead` writers before it,
+/// unless they have been silent for too long.
+fn reader_turn(ahead: usize, silence: Duration) -> Turn {
+    let left = WRITER_TIMEOUT.saturating_sub(silence);
+    if ahead > 0 && !left.is_zero() { Turn::Reserved(left) } else { Turn::Ours }
 }
 
 /// Fails if a scratch write has an unknown outcome. A refusal counts as a reply.

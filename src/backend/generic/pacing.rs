@@ -2,7 +2,7 @@
 //!
 //! A free lock is briefly *reserved* for the earlier waiters in its queue.
 
-use std::{future::pending, mem, sync::Arc, time::Duration};
+use std::{future::pending, mem, time::Duration};
 
 use tokio::time::{sleep, timeout};
 
@@ -43,10 +43,6 @@ impl Pacing {
 
     pub(super) fn seen_queue(&self) -> Option<QueueObservation> {
         Some(self.latest.as_ref()?.queue)
-    }
-
-    pub(super) fn earlier_writers(&self) -> Option<Arc<[String]>> {
-        self.latest.as_ref()?.earlier_writers.clone()
     }
 
     pub(super) fn is_starved(&self, now: Moment) -> bool {

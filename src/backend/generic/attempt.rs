@@ -35,7 +35,7 @@ pub(super) enum Attempt {
     Refused(Refusal),
 }
 
-#[derive(Clone)]
+#[derive(Clone, Copy)]
 pub(super) struct Refusal {
     /// [`Turn::Ours`] if other clients kept writing first.
     pub(super) turn: Turn,

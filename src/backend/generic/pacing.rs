@@ -38,21 +38,21 @@ impl Pacing {
 
     /// The version of the lock that the latest attempt found.
     pub(super) fn seen(&self) -> Option<Observation> {
-        self.latest.as_ref()?.lock
+        self.latest?.lock
     }
 
     pub(super) fn seen_queue(&self) -> Option<QueueObservation> {
-        Some(self.latest.as_ref()?.queue)
+        Some(self.latest?.queue)
     }
 
     pub(super) fn is_starved(&self, now: Moment) -> bool {
-        self.latest.as_ref().is_some_and(|refusal| refusal.has_conflicted)
+        self.latest.is_some_and(|refusal| refusal.has_conflicted)
             && now.since(self.queued) >= STARVED_AFTER
     }
 
     /// Whether the latest refusal had the same reason, holder and queue position.
     pub(super) fn is_repeated(&self, refusal: &Refusal) -> bool {
-        self.latest.as_ref().is_some_and(|latest| {
+        self.latest.is_some_and(|latest| {
             mem::discriminant(&latest.turn) == mem::discriminant(&refusal.turn)
                 && latest.owner == refusal.owner
                 && latest.ahead == refusal.ahead
@@ -74,7 +74,7 @@ impl Pacing {
         // A notification was spurious if the attempt after it found no change.
         let follows_notification = mem::take(&mut self.was_notified);
         let is_spurious = follows_notification && self.is_unchanged(&refusal);
-        self.record(&refusal, now);
+        self.record(refusal, now);
 
         // A waiter polls less often if it is far back in the queue or has not moved for a while.
         let time_at_position = now.since(self.at_position_since);
@@ -104,12 +104,11 @@ impl Pacing {
     /// Whether the latest refusal found the same versions of the lock and its queue.
     fn is_unchanged(&self, refusal: &Refusal) -> bool {
         self.latest
-            .as_ref()
             .is_some_and(|latest| latest.lock == refusal.lock && latest.queue == refusal.queue)
     }
 
-    fn record(&mut self, refusal: &Refusal, now: Moment) {
-        let previous = self.latest.replace(refusal.clone());
+    fn record(&mut self, refusal: Refusal, now: Moment) {
+        let previous = self.latest.replace(refusal);
         if previous.is_none_or(|previous| previous.ahead != refusal.ahead) {
             self.at_position_since = now;
         }

@@ -128,6 +128,10 @@ async fn fence_protects_the_ledger_from_forced_releases() {
 async fn lock_alone_does_not_protect_the_ledger_from_forced_releases() {
     let history = run_under_forced_releases(Rc::new(Unfenced::default())).await;
     assert_eq!(violations(&history), [Rule::Ledger]);
+
+    // A changed read violates the same rule.
+    let audit = Audit::of(&history).unwrap().to_string();
+    assert!(chaos::check(&history).iter().any(|finding| finding.text == audit), "{audit}");
 }
 
 async fn run_stale_write(bank: Rc<dyn Bank>) -> History {

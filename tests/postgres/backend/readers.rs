@@ -92,7 +92,8 @@ async fn reader_is_lost_once_the_row_of_the_lock_is_freed_revoked_or_retaken() {
     server.sql(&free);
     assert_eq!(extend(&server, &freed), "lost");
 
-    let revoked = join(&server, '2', 30_000);
+    // The row already outlasts the renewal, so that only its owner can show the revocation.
+    let revoked = join(&server, '2', 60_000);
     assert_eq!(extend(&server, &freed), "lost", "other readers have retaken the lock");
     server.sql(&format!("UPDATE quorumlock.locks SET owner = md5('')::uuid WHERE name = {LOCK}"));
     assert_eq!(extend(&server, &revoked), "lost");

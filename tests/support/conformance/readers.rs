@@ -94,6 +94,8 @@ pub async fn shared_key_expires_with_its_last_reader(world: &impl World) {
     for (reader, ttl) in [(a, LONG), (long, 10 * LONG), (b, LONG)] {
         assert!(succeeds(&link, read(reader, ttl)).await);
     }
+    assert_lives_for(world, 10 * LONG);
+
     // A renewal for less than the reader has left must not shorten that.
     assert!(succeeds(&link, renew(long)).await);
     assert_lives_for(world, 10 * LONG);

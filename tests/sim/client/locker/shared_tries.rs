@@ -220,3 +220,15 @@ async fn calls_whose_ttl_is_too_short_delay_no_other() {
     let (result, time) = timed(locker.try_run("r", succeed)).await;
     assert!(result == Ok(None) && time < FIRST_TAKEOVER, "{result:?} after {time:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn try_run_tries_again_after_split_votes() {
+    let cluster = new_cluster(3);
+    let (client, locker) = process(&cluster).await;
+    set_round_trip(&cluster, &client, 100);
+    // The votes outlast the first attempt and the read that follows it.
+    for (node, owner) in ["a", "b", "c"].into_iter().enumerate() {
+        cluster.set_key(node, "quorumlock:lock:r", Some(owner), Some(MS(200)));
+    }
+    assert_eq!(locker.try_run("r", async |_| Ok::<_, RunError>(7)).await, Ok(Some(7)));
+}

@@ -71,7 +71,7 @@ A violation of exclusion, token order, the ledger, tickets or jobs blocks a rele
 {findings}
 ## The ledger
 
-The clients also move money between accounts, by a separate read and write behind a [fence](fencing.md). The total must stay unchanged, and every acknowledged transfer be stored exactly once, even after clock jumps and forced releases. On each real deployment, one holder writes after its lock has passed on, which the fence must reject.
+The clients also move money between accounts, by a separate read and write behind a [fence](fencing.md). The total must stay unchanged, and every acknowledged transfer be stored exactly once, even after clock jumps and forced releases. Readers raise the fence and read the accounts twice, which must not change during a successful `run_shared`. On each real deployment, one holder writes after its lock has passed on, which the fence must reject.
 This covered {transfers} transfers. It skips two faults that let tokens repeat: the restore of an etcd snapshot, and an eviction that `trust_durability` hides.
 
 ## Faults that gave two holders

@@ -345,6 +345,22 @@ async fn once_waits_for_readers_unless_the_job_has_run() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn once_does_not_take_an_unreadable_holder_for_the_job() {
+    let (cluster, a, b) = two_clients(3).await;
+    let reader = a.acquire_shared("r").await.unwrap();
+    sleep(MS(10)).await;
+    // The remaining nodes show no quorum until the reader's next renewal.
+    cluster.delete_key(0, KEY);
+    cluster.crash(1);
+
+    let (result, ()) = tokio::join!(once(&b), async {
+        sleep(SECS(2)).await;
+        drop(reader);
+    });
+    assert_eq!(result, Ok(Once::Ran(7)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn job_that_may_not_wait_does_not_queue_behind_readers() {
     for locker in backends().await {
         let _reader = locker.acquire_shared("r").await.unwrap();

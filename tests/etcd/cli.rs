@@ -55,7 +55,6 @@ async fn every_subcommand_works_on_etcd() {
     }
     let report = output(&urls, &["doctor"]);
     assert!(report.contains("voting") && !report.contains("APPENDONLY"), "{report}");
-    assert!(report.contains("can revoke held locks"), "{report}");
     output(&urls, &["run", "--once-per", "1h", "report", "true"]);
     assert!(output(&urls, &["jobs"]).contains("report"));
     output(&urls, &["jobs", "reset", "report"]);

@@ -74,7 +74,6 @@ async fn a_held_lock_is_renewed_while_the_leader_is_frozen() {
     let leader = leader(&etcds).await;
     etcds.freeze(leader);
     wait_for_renewal(std::slice::from_ref(&guard)).await;
-    // Older etcd versions revoke leases if a leader resumes after their TTL.
     etcds.thaw(leader);
     guard.release().await.unwrap();
 }

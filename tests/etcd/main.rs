@@ -16,6 +16,7 @@ mod jobs;
 mod inputs;
 mod availability;
 mod renewal;
+mod elections;
 mod revocation;
 mod backoff;
 mod slow;

@@ -246,15 +246,6 @@ fn advice_names_the_config_file() {
     assert!(advice.len() == 2 && advice.iter().all(|line| line.contains("redis.conf")), "{output}");
 }
 
-#[cfg(feature = "etcd")]
-#[test]
-fn etcd_warning_is_counted_by_doctor() {
-    let etcd = crate::support::etcd::Etcds::start(1);
-    let (is_success, output) = quorumlock(&etcd_url(&etcd), "doctor");
-    let count = format!("{} warning", output.matches(": warning: ").count());
-    assert!(is_success && output.lines().last().unwrap().starts_with(&count), "{output}");
-}
-
 #[test]
 #[ignore = "slow"]
 fn quarantine_of_a_second_database_names_its_first_use() {

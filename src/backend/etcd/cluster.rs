@@ -31,6 +31,8 @@ struct State {
     members: BTreeMap<NodeName, Observed>,
     /// The result of the latest comparison of each [`pair`].
     relations: BTreeMap<(NodeName, NodeName), Relation>,
+    /// The Raft term in the latest reply.
+    raft_term: u64,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -80,7 +82,8 @@ impl ClusterIds {
         let cluster_id = header.cluster_id();
         let observed = Observed { cluster_id, member_id: header.member_id(), is_outdated: false };
 
-        self.0.send_if_modified(|State { members, .. }| {
+        self.0.send_if_modified(|State { members, raft_term, .. }| {
+            *raft_term = header.raft_term();
             let previous = members.insert(node.clone(), observed);
             if let Some(left) = previous.filter(|previous| previous.cluster_id != cluster_id) {
                 tracing::debug!(%node, "member moved to another cluster");
@@ -92,9 +95,14 @@ impl ClusterIds {
         });
     }
 
+    /// Returns a Raft term that the cluster has reached, or zero.
+    pub(super) fn raft_term(&self) -> u64 {
+        self.0.borrow().raft_term
+    }
+
     /// Drops the ID of a member whose probe has failed, if that ID is outdated.
     pub(super) fn record_failure(&self, node: &NodeName) {
-        self.0.send_if_modified(|State { members, relations }| {
+        self.0.send_if_modified(|State { members, relations, .. }| {
             let is_dropped = members.get(node).is_some_and(|observed| observed.is_outdated);
             if is_dropped {
                 members.remove(node);
@@ -131,7 +139,7 @@ impl ClusterIds {
     }
 }
 
-fn find_conflict(State { members, relations }: &State) -> Option<Conflict> {
+fn find_conflict(State { members, relations, .. }: &State) -> Option<Conflict> {
     let mut ids = members.iter().map(|(node, observed)| (node, observed.cluster_id));
     let (first, first_id) = ids.next()?;
     let Some((other, other_id)) = ids.find(|(_, id)| *id != first_id) else {

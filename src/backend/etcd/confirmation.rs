@@ -8,8 +8,7 @@
 //! 3. [`judge`] requires the key and the same term. No later leader had then taken over when the keep-alive was
 //!    executed, and a leader that takes over afterwards restarts the TTL.
 //!
-//! This does not stop a deposed leader from revoking the lease later, which etcd allows after a pause of that leader.
-//! A revocation carries no term, so the cluster cannot reject it as stale.
+//! That term must also be the lease's own, or the key is [transferred](super::transfer) instead.
 //!
 //! The terms are compared because the read may reach another member. Validity follows the TTL in
 //! the keep-alive's reply. Concurrent renewals share a transaction of up to 64 reads.

@@ -8,7 +8,8 @@
 //!
 //! A lease keep-alive bypasses Raft, so it can succeed on a deposed leader or after the key is
 //! gone. Each renewal therefore also checks the key with a linearizable read. To rule out a deposed
-//! leader, the keep-alive and the read must report the same Raft term.
+//! leader, the keep-alive and the read must report the same Raft term. In a new term, the key
+//! [moves](transfer) to a new lease.
 
 mod keys;
 mod readers;
@@ -28,6 +29,7 @@ mod comparison;
 mod quota;
 mod monitor;
 mod confirmation;
+mod transfer;
 mod lease;
 mod session;
 mod queue;

@@ -69,7 +69,7 @@ pub(super) async fn write(claim: &Claim, key: &str, record: &NewRecord) -> Resul
         Storage::Leased(ttl) => {
             let params = LockParams { ttl, renew_every: None, ..claim.lease.params };
             let lease = Lease::grant(leases, params, Class::Record, RETRY_TIMEOUT, None).await?;
-            operations.push(put(Some(PutOptions::new().with_lease(lease.id))));
+            operations.push(put(Some(PutOptions::new().with_lease(lease.id()))));
             Some(lease)
         }
         Storage::Permanent => {

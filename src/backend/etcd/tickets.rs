@@ -98,7 +98,7 @@ impl Claim {
         let queue = keys.queue(name);
         let key = format!("{queue}{}", id.owner());
         let is_held = Compare::create_revision(&*self.key, CompareOp::Equal, self.revision);
-        let txn = swap(&queue, &[is_held], &key, DETACHED, ticket_lease.id);
+        let txn = swap(&queue, &[is_held], &key, DETACHED, ticket_lease.id());
         let swapped = timeout(validity, members.txn(Class::Record, RETRY_TIMEOUT, txn))
             .await
             .unwrap_or_else(|_| Err(members.report(&NodeFailure::Timeout { after: validity })));
@@ -142,7 +142,7 @@ impl Drop for UndoGuard {
         let Some(claim) = self.0.take() else { return };
         claim.lease.end();
         let session = Arc::clone(&claim.session);
-        let id = claim.lease.id;
+        let id = claim.lease.id();
         claim.session.members.dispatcher.submit(async move {
             session.undo(id).await;
             // This also stops a delayed copy of the swap.
@@ -180,7 +180,7 @@ impl Session {
         let no_retries = Duration::ZERO;
         let claim = self.new_claim(&ticket.name, identity, owner, params, no_retries, None).await?;
         let key = claim.key.clone();
-        let new_lease_id = claim.lease.id;
+        let new_lease_id = claim.lease.id();
         let Resumption { take: swap_txn, undo } = self.resumption(ticket, &claim);
         self.undos.lock().insert(new_lease_id, undo);
         // The lease must outlast the undo, even if its validity ends first.
@@ -252,7 +252,7 @@ impl Session {
         let queue = self.keys.queue(&ticket.name);
         let detached = format!("{queue}{}", ticket.id.owner());
         let tombstone = self.keys.tombstone(claim.owner);
-        let lease = claim.lease.id;
+        let lease = claim.lease.id();
 
         let is_not_undone = Compare::create_revision(&*tombstone, CompareOp::Equal, 0);
         let may_take = [exists(&detached), is_not_undone];

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorumlock::ConnectError;
+use quorumlock::{ConnectError, LockOptions, Locker};
 use tokio::time::sleep;
 
 use crate::{
@@ -51,6 +51,58 @@ async fn client_recovers_when_the_address_moves_after_the_demotion() {
 #[tokio::test(flavor = "multi_thread")]
 async fn client_recovers_when_info_does_not_report_the_role() {
     assert_recovery_from_failover(&[Quirk::MissingInfoField("role")]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_follows_the_address_while_the_old_master_accepts_writes() {
+    let [old, new] = master_and_replica();
+    let provider = Provider::start(&old, &[]);
+    let _client = single(provider.url()).connect().await.unwrap();
+    eventually("the marker to be replicated", LIMIT, || new.exists("quorumlock:marker"));
+
+    provider.move_to(&new);
+    run(&new, &["REPLICAOF", "NO", "ONE"]);
+    let is_marked = || new.get("quorumlock:marker").unwrap().contains(&new.run_id());
+    eventually("the client to reach the new master", LIMIT, is_marked);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn planned_failover_keeps_a_renewed_lock_and_outlasts_an_unrenewed_one() {
+    let [old, new] = master_and_replica();
+    let provider = Provider::start(&old, &[]);
+    let builder = || Locker::builder().urls(&provider.url()).connect_timeout(LIMIT);
+    let holder = builder().new_fleet().connect().await.unwrap();
+    let renewed = holder.acquire("renewed").await.unwrap();
+    eventually("the lock to be replicated", LIMIT, || new.exists("quorumlock:lock:renewed"));
+
+    provider.move_to(&new);
+    run(&new, &["REPLICAOF", "NO", "ONE"]);
+    let last_grant = async {
+        // The holder's next inspection is 5 s after its first.
+        sleep(Duration::from_secs(3)).await;
+        holder.with_options(LockOptions::new().without_renewal()).try_acquire("unrenewed").await
+    };
+    let (unrenewed, rival) = tokio::join!(last_grant, builder().connect());
+    let rival = rival.unwrap();
+
+    let _granted = rival.acquire("unrenewed").await.unwrap();
+    assert!(unrenewed.ok().is_none_or(|guard| guard.remaining().is_zero()), "two holders");
+    assert!(rival.try_acquire("renewed").await.unwrap_err().is_contended());
+    renewed.release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn client_keeps_its_connection_while_the_address_stays() {
+    let [master, replica] = master_and_replica();
+    let provider = Provider::start(&master, &[]);
+    let client = single(provider.url()).connect().await.unwrap();
+    let voting_since = client.nodes()[0].since;
+
+    replica.kill();
+    eventually("two checks of the address", LIMIT, || provider.connections() >= 3);
+    assert_eq!(client.nodes()[0].since, voting_since);
 }
 
 #[tokio::test(flavor = "multi_thread")]

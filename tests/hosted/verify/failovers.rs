@@ -1,9 +1,12 @@
 //! A replica is promoted behind one address. The old master either stops, or keeps its connections.
 
 use super::{AVAILABLE, FAILED, PASSED, Verify};
-use crate::support::{
-    Proxy, Server, eventually,
-    timing::{HOUR, LIMIT},
+use crate::{
+    provider::{Provider, Quirk},
+    support::{
+        Proxy, Server, eventually,
+        timing::{HOUR, LIMIT},
+    },
 };
 
 #[derive(Clone, Copy, PartialEq)]
@@ -38,17 +41,22 @@ fn replica_of(master: &Server) -> Server {
     replica
 }
 
+/// Hides the replicas, or the clients would follow the address.
+fn address_of(master: &Server) -> Provider {
+    Provider::without_recording(master.port(), &[Quirk::MissingInfoField("connected_slaves")])
+}
+
 fn redis(old_master: OldMaster) {
     let master = Server::with_args(&["--repl-diskless-sync-delay", "0"]);
     let replica = replica_of(&master);
-    let address = Proxy::start(master.port());
+    let address = address_of(&master);
     let tests = Verify::both_modes(&address.url(), &[]);
 
     if old_master == OldMaster::Stops {
         master.kill();
     }
     replica.ok(&["REPLICAOF", "NO", "ONE"]);
-    address.retarget(replica.port());
+    address.move_to(&replica);
     assert_verdicts(tests, old_master);
 }
 
@@ -63,7 +71,7 @@ fn redis_split_brain_fails() {
 fn redis_split_brain_fails_if_it_only_affects_recent_locks() {
     let master = Server::with_args(&["--repl-diskless-sync-delay", "0"]);
     let replica = replica_of(&master);
-    let address = Proxy::start(master.port());
+    let address = address_of(&master);
     let mut test = Verify::start(&address.url(), &["--json"]);
     test.wait_for(&[AVAILABLE]);
 
@@ -76,7 +84,7 @@ fn redis_split_brain_fails_if_it_only_affects_recent_locks() {
         .unwrap();
     replica.set_raw(&key, "a copy", Some(HOUR));
     replica.set_raw(&key.replace("long-lived", "turns"), "a copy", Some(HOUR));
-    address.retarget(replica.port());
+    address.move_to(&replica);
 
     test.wait_for(&["two clients hold", ":recent"]);
     test.finish(FAILED);

@@ -47,6 +47,8 @@ fn info(index: usize) -> Inspection {
         is_durable: false,
         write_refusal: None,
         replicas: 0,
+        departed_replicas: 0,
+        is_promoted: false,
         forbidden: Vec::new(),
         marker: None,
         max: Some(0),
@@ -437,4 +439,15 @@ fn quarantine_starts_over_under_a_new_marker() {
     let marker = case.written(0, MS(5_000));
     case.mark(0, MS(5_000), &marker);
     case.waits(0, MS(5_000) + WAIT);
+}
+
+#[test]
+fn promoted_server_also_waits_for_the_inspections_of_the_old_master() {
+    let mut case = Case::voting(1);
+    case.change(0, MS(0), |info| {
+        info.run_id = "promoted".to_owned();
+        info.is_promoted = true;
+    });
+    case.write(0, MS(0));
+    case.waits(0, MS(15_152));
 }

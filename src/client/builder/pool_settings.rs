@@ -83,6 +83,8 @@ fn destination(options: &PgConnectOptions) -> String {
     for (key, value) in secrets(options).query_pairs() {
         match &*key {
             "statement-cache-capacity" => {}
+            // Unlike libpq, sqlx prefers a socket.
+            "hostaddr" if host(options).starts_with('/') => {}
             // Unlike libpq, sqlx ignores the roots in the other modes.
             "sslrootcert" if !verifies => {}
             // This includes any parameter that a later sqlx adds, so that the parser refuses it.

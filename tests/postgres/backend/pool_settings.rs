@@ -32,6 +32,15 @@ async fn rotated_password_keeps_the_locks() {
 }
 
 #[tokio::test]
+async fn socket_takes_precedence_over_hostaddr_as_in_the_pool() {
+    let server = Postgres::start();
+    server.write("pg_hba.conf", "local all all trust");
+    server.restart();
+    let pool = PgPool::connect(&format!("{}&hostaddr=127.0.0.1", server.url())).await.unwrap();
+    drop(with_settings(&pool).connect().await.unwrap().try_acquire("a").await.unwrap());
+}
+
+#[tokio::test]
 async fn changed_server_database_or_tls_mode_is_refused() {
     let server = Postgres::start();
     let options: PgConnectOptions = server.tcp_url().parse().unwrap();

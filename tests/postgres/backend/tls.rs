@@ -22,6 +22,8 @@ async fn each_sslmode_verifies_what_it_promises() {
     let trusted = TlsOptions::new().ca_pem(&*pem);
     assert_refused(by_name("sslmode=require"), "does not support TLS").await;
     assert_refused(by_name("").tls(trusted.clone()), "does not support TLS").await;
+    let beside_socket = format!("{}&hostaddr=127.0.0.1&sslmode=require", server.url());
+    assert_refused(builder(&beside_socket), "does not support TLS").await;
 
     let (ca, other) = (server.write("server.crt", &pem), server.write("client.crt", &client_pem));
     let identity = format!("sslcert={other}&sslkey={}", server.write("client.key", &client_key));

@@ -43,6 +43,13 @@ impl Endpoint {
             names = if has_ips { ips.clone() } else { vec![default_host().to_owned()] };
         }
 
+        // As in libpq, `hostaddr` overrides a socket. The connection then uses TCP, and needs its TLS mode.
+        for (name, ip) in names.iter_mut().zip(&ips) {
+            if name.starts_with('/') && !ip.is_empty() {
+                name.clone_from(ip);
+            }
+        }
+
         // A single port applies to all hosts.
         if ports.len() != 1 && ports.len() != names.len() {
             return Err("the numbers of hosts and ports differ".to_owned());
@@ -144,6 +151,7 @@ mod tests {
             ("postgresql+pg8000://u:p%40@/db?unix_sock=/run/pg/.s.PGSQL.7", &["/run/pg:7"]),
             ("host=a,::1 port=6,7 dbname=db user=u password=p@", &["a:6", "[::1]:7"]),
             (" user = 'u'\n password='\\p@' dbname=x dbname=d\\b host=a options=''", &["a:5432"]),
+            ("host=/a,/b hostaddr=::1, dbname=db user=u password=p@", &["[::1]:5432", "/b:5432"]),
             ("hostaddr=::1,::2 dbname=db user=u password=p@", &["[::1]:5432", "[::2]:5432"]),
         ] {
             let hosts = parse(url, &[]).unwrap().hosts;

@@ -35,6 +35,6 @@ async fn run_fenced<T: FromRedisValue>(
             let newest = FencingToken::new(from_redis_value_ref(newest)?);
             Err(StaleToken { presented: token, newest }.into())
         }
-        _ => Err(format!("the fence or the token is invalid: {reply:?}").into()),
+        _ => Err(format!("the fence or the token is unusable: {reply:?}").into()),
     }
 }

@@ -423,3 +423,35 @@ async fn reader_excludes_earlier_writers() {
     read.await.unwrap();
     assert!(fence.set(&connection, "a", "late", stopped).await.unwrap_err().is_stale());
 }
+
+#[tokio::test]
+async fn missing_fence_is_an_error_if_the_server_can_evict_it() {
+    let server = Server::with_args(&["--maxmemory-policy", "allkeys-lru"]);
+    let (client, fence) = (client(&server.url()), Fence::of("a"));
+    fence.set(&client, "a", "without a limit", token(2)).await.unwrap();
+    server.ok(&["CONFIG", "SET", "maxmemory", "1gb"]);
+    fence.set(&client, "a", "newest", token(3)).await.unwrap();
+
+    server.del(FENCE);
+    let before = everything(&server);
+    let error = fence.set(&client, "a", "stale", token(1)).await.unwrap_err();
+    assert!(matches!(error, WriteError::MayBeEvicted { .. }), "{error:?}");
+    assert!(error.to_string().contains("maxmemory-policy allkeys-lru"), "{error}");
+    assert_eq!(everything(&server), before);
+
+    server.ok(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]);
+    fence.set(&client, "a", "later", token(4)).await.unwrap();
+}
+
+#[tokio::test]
+async fn evicted_fence_is_an_error_although_the_server_reports_no_limit() {
+    let server = Server::with_args(&["--maxmemory-policy", "allkeys-random"]);
+    let (client, fence) = (client(&server.url()), Fence::of("a"));
+    fence.set(&client, "a", "newest", token(2)).await.unwrap();
+    server.ok(&["CONFIG", "SET", "maxmemory", "1"]);
+    eventually("the eviction", LIMIT, || !server.exists(FENCE));
+    server.ok(&["CONFIG", "SET", "maxmemory", "0"]);
+
+    let error = fence.set(&client, "a", "stale", token(1)).await.unwrap_err();
+    assert!(matches!(error, WriteError::MayBeEvicted { .. }), "{error:?}");
+}

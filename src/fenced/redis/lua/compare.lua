@@ -4,8 +4,18 @@
 local function is_token(text)
   return string.find(text, '^%d+$') and tonumber(text) <= 9007199254740991
 end
+-- Returns the server's policy if it can evict a fence, which has no TTL. The ACL need not allow INFO.
+local function evicting_policy()
+  local memory = tostring(redis.pcall('INFO', 'memory'))
+  local policy = string.match(memory, 'maxmemory_policy:(allkeys%S+)')
+  -- Some hosted services report no limit, and still evict.
+  local is_unlimited = policy and string.find(memory, '\nmaxmemory:0')
+    and not string.find(tostring(redis.pcall('INFO', 'stats')), '\nevicted_keys:[1-9]')
+  return not is_unlimited and policy
+end
 -- Compares the token with the fence without writing. Returns nil: accepted; {0, fence}: the token is stale;
--- {-1, type or value}: the fence is invalid; {-3, token}: the token is invalid.
+-- {-1, type or value}: the fence is invalid; {-3, token}: the token is invalid; {-4, setting}: the fence may have
+-- been evicted.
 local function refusal(fence_key, token)
   if not is_token(token) then
     return {-3, token}
@@ -13,6 +23,11 @@ local function refusal(fence_key, token)
   local found = redis.call('TYPE', fence_key)['ok']
   if found ~= 'none' and found ~= 'string' then
     return {-1, found}
+  end
+  -- A missing fence accepts any token.
+  local policy = found == 'none' and evicting_policy()
+  if policy then
+    return {-4, string.format('maxmemory-policy %s', policy)}
   end
   local fence = redis.call('GET', fence_key) or '0'
   if not is_token(fence) then

@@ -15,7 +15,7 @@ release=(
 )
 # shellcheck disable=SC2034
 rotation=(
-    quickstart sqlx servers adapter-{consul,kubernetes,zookeeper} determinism models benchmarks
+    quickstart servers adapter-{consul,kubernetes,zookeeper} determinism models benchmarks
     mutants-{1..3} simulation-20000 chaos-600
 )
 for adapter in "${adapters[@]}"; do
@@ -110,19 +110,6 @@ stage_semver() {
 
 stage_install() {
     step .ci/install
-}
-
-# Applications pass us their own sqlx transactions, so the previous version must work too.
-stage_sqlx() {
-    install_nextest
-    export CARGO_TARGET_DIR=$PWD/target/sqlx
-    rm -rf target/sqlx/tree
-    copy_checkout target/sqlx/tree
-    cd target/sqlx/tree || exit
-
-    step cargo update sqlx --precise 0.8.6
-    step bash tests/run --no-fail-fast --test stores --test conformance --test postgres \
-        -E 'binary(stores) | test(mysql) | test(sqlx_checks::) | test(beginning::) | test(pool_settings::)'
 }
 
 # The other stages use the system's servers, which can be years older than those of users.

@@ -35,8 +35,6 @@ END;
 
 /// Limits the transaction's idle time, unless the session has a stricter limit. A shorter one would end
 /// healthy transactions that wait for another service.
-///
-/// The text is constant, because sqlx 0.8 and 0.9 have no common way to execute a formatted string.
 #[cfg(any(feature = "postgres", feature = "sqlx"))]
 pub(super) const LIMIT_IDLE_TIME: &str = "\
 SELECT set_config('idle_in_transaction_session_timeout', '30s', true)

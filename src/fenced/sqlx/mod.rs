@@ -1,4 +1,4 @@
-//! Checks fencing tokens inside sqlx transactions, with sqlx 0.8 or 0.9.
+//! Checks fencing tokens inside sqlx transactions. Requires sqlx 0.9.1 or a later 0.9 release.
 //!
 //! Start each transaction with `begin`. This module's items are for PostgreSQL, and require the `sqlx`
 //! feature. The modules `mysql` and `sqlite` require the features of those names. SQLite needs only `check`.
@@ -6,15 +6,9 @@
 //! `MIGRATION` creates a table with one row per resource. `check` locks that row until the
 //! transaction ends, so a concurrent writer blocks in its own check and then sees the committed
 //! fence. `fenced::postgres` uses the same table, so both drivers can protect the same resource.
-//!
-//! # Choosing the sqlx version
-//!
-//! Cargo may select sqlx 0.9 for this crate even though your application uses 0.8, and the compiler
-//! then reports two different `Transaction` types. To use 0.8 for both, run
-//! `cargo update sqlx@0.9 --precise 0.8.6`.
 
 mod error;
-#[cfg(any(feature = "sqlx", feature = "mysql"))]
+#[cfg(feature = "mysql")]
 mod open;
 #[cfg(feature = "sqlx")]
 mod postgres;

@@ -48,7 +48,8 @@ const READ: &str = "SELECT fence FROM quorumlock_fence WHERE resource = ? FOR UP
 /// limit, or for `innodb_lock_wait_timeout`, which is 50 s by default.
 ///
 /// **sqlx can hang the connection if it is cancelled while it prepares a statement**, here or in any
-/// later query. Give the pool an `after_release` hook that fails unless `ping` succeeds within 2 s.
+/// later query, and a cancelled `Pool::begin` can leave its transaction open. Give the pool an
+/// `after_release` hook that fails unless `ROLLBACK` succeeds within 2 s, as `docs/fencing.md` shows.
 ///
 /// # Examples
 ///
@@ -87,12 +88,10 @@ pub async fn begin(
 /// Checks a fencing token, raises the resource's fence to it, and returns the transaction.
 ///
 /// Prefer [`begin`], and use this for a further resource or another isolation level. Otherwise, limit
-/// the idle time as described there, and avoid these two ways to lose updates without an error:
+/// the idle time as described there.
 ///
-/// - **An earlier read of any table fixes the transaction's snapshot**, so reads after the check miss
-///   what the previous holder has committed since. Call this first, or use `READ COMMITTED`.
-/// - **If sqlx's own `Pool::begin` is cancelled**, as by a lost lock, its connection can return to the
-///   pool inside the transaction. Call that in a spawned task.
+/// **An earlier read of any table fixes the transaction's snapshot**, so reads after the check miss
+/// what the previous holder has committed since. Call this first, or use `READ COMMITTED`.
 ///
 /// Write in the returned transaction.
 /// Smaller tokens are blocked until it ends, and permanently rejected if it commits.

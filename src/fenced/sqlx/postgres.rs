@@ -3,7 +3,7 @@
 use futures::FutureExt;
 use sqlx::{Executor, PgConnection, PgPool, Postgres, Transaction};
 
-use super::{error::CheckError, open::open};
+use super::error::CheckError;
 use crate::{
     client::guard::shared_guard::SharedGuard,
     fenced::{
@@ -21,8 +21,8 @@ const ABORT: &str = "DO $$ BEGIN RAISE 'quorumlock: the fencing token was reject
 ///
 /// # Cancel safety
 ///
-/// If cancelled, the transaction is rolled back before the pool reuses its connection. That needs a
-/// tokio runtime. The connection stays busy until its current statement ends.
+/// If cancelled, the transaction is rolled back before the pool reuses its connection. The
+/// connection stays busy until its current statement ends.
 ///
 /// # Examples
 ///
@@ -51,7 +51,7 @@ pub async fn begin(
     resource: &str,
     token: FencingToken,
 ) -> Result<Transaction<'static, Postgres>, CheckError> {
-    let mut transaction = open(pool).boxed().await?;
+    let mut transaction = pool.begin().boxed().await?;
     transaction.execute(LIMIT_IDLE_TIME).await?;
     check(&mut transaction, resource, token).await?;
     Ok(transaction)
@@ -59,9 +59,7 @@ pub async fn begin(
 
 /// Checks a fencing token and raises the resource's fence to it.
 ///
-/// Prefer [`begin`], and use this for a further resource or another isolation level. **Before sqlx 0.9.1,
-/// if its own `Pool::begin` is cancelled, as by a lost lock, later writes on its connection can be
-/// lost**, so call that in a spawned task.
+/// Prefer [`begin`], and use this for a further resource or another isolation level.
 ///
 /// On success, smaller tokens are blocked until the transaction ends, and permanently rejected if
 /// it commits. Call this first in the transaction, before you read, and write in the same

@@ -47,7 +47,6 @@ const RAISE: &str = "
 /// # Cancel safety
 ///
 /// If cancelled, the transaction is rolled back when its connection is used again or returns to its pool.
-/// `Pool::begin` is safe to cancel too, but a cancelled `begin_with` can lose later writes.
 ///
 /// # Examples
 ///

@@ -1,5 +1,7 @@
 //! The start of a fenced transaction on MySQL and SQLite.
 
+use std::{io, time::Duration};
+
 use quorumlock::{
     FencingToken,
     fenced::sqlx::{mysql, sqlite},
@@ -11,6 +13,7 @@ use crate::support::{
     Proxy,
     futures::{eventually_async, give_up_after},
     logs::Logs,
+    manual::assert_documented,
     mysql::MySql,
     timing::{LIMIT, MS},
 };
@@ -38,6 +41,30 @@ async fn mysql_begin_can_be_cancelled_at_any_step() {
             .is_some();
 
         timeout(LIMIT, pool.execute("INSERT INTO writes VALUES (1)")).await.unwrap().unwrap();
+        assert_eq!(server.sql("SELECT count(*) FROM writes"), polls.to_string());
+        if has_begun {
+            break;
+        }
+    }
+}
+
+include!("pool.rs");
+
+#[tokio::test]
+async fn documented_mysql_pool_survives_a_cancelled_begin() {
+    assert_documented(include_str!("../../../docs/fencing.md"), include_str!("pool.rs"));
+    let server = MySql::start();
+    server.sql(WRITES);
+    let proxy = Proxy::start(server.port());
+    proxy.delay(MS(2));
+
+    for polls in 1.. {
+        let pool = connect(&format!("mysql://root@{}/app", proxy.addr())).await.unwrap();
+        let has_begun = give_up_after(polls, pool.begin()).await.is_some();
+        let has_returned = || pool.num_idle() == usize::try_from(pool.size()).unwrap();
+        eventually_async("the connection's return", LIMIT, has_returned).await;
+
+        pool.execute("INSERT INTO writes VALUES (1)").await.unwrap();
         assert_eq!(server.sql("SELECT count(*) FROM writes"), polls.to_string());
         if has_begun {
             break;

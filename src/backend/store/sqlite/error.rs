@@ -28,7 +28,7 @@ pub(super) enum Cause {
     Unusable,
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "the variants differ between sqlx versions")]
+#[expect(clippy::wildcard_enum_match_arm, reason = "sqlx has many variants")]
 pub(super) fn cause(error: &Error) -> Option<Cause> {
     let error = match error {
         Error::RowNotFound => return Some(Cause::Missing),

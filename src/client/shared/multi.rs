@@ -2,6 +2,7 @@
 
 use std::{
     borrow::Borrow,
+    collections::BTreeSet,
     pin::{Pin, pin},
     time::Duration,
 };
@@ -309,12 +310,15 @@ impl Locker {
     fn in_order<N: AsRef<str>>(
         names: impl IntoIterator<Item = N>,
     ) -> Result<Vec<String>, AcquireError> {
-        let mut names: Vec<_> = names.into_iter().map(|name| name.as_ref().to_owned()).collect();
-        names.sort_unstable();
-        names.dedup();
-        check_count("the number of names", names.len(), MAX_LOCKS)?;
-        names.iter().try_for_each(|name| check_name(name))?;
-        Ok(names)
+        let mut sorted = BTreeSet::new();
+        for name in names {
+            check_name(name.as_ref())?;
+            sorted.insert(name.as_ref().to_owned());
+            // The remaining names might not fit in memory.
+            check_count("the number of names so far", sorted.len(), MAX_LOCKS)?;
+        }
+        check_count("the number of names", sorted.len(), MAX_LOCKS)?;
+        Ok(Vec::from_iter(sorted))
     }
 
     /// Acquires the locks in the order of `names`, and starts over if one is lost before all are

@@ -26,6 +26,15 @@ pub enum ConfigError {
         /// The problem with the settings.
         reason: String,
     },
+    /// The key prefix starts or ends with whitespace, or contains a control character.
+    #[error(
+        "key_prefix is {prefix:?}; remove the surrounding whitespace and the control characters, \
+         or this program shares no locks with those that lack them"
+    )]
+    KeyPrefix {
+        /// The rejected prefix.
+        prefix: String,
+    },
     /// An option cannot be combined with the configured servers or another option.
     #[error("{option} requires {requirement}")]
     Incompatible {

@@ -80,7 +80,7 @@ fn key_prefix_comes_from_the_option_the_variable_or_the_file() {
 
     for (file, variable, option, cause) in [
         ("", "", &[][..], "QUORUMLOCK_KEY_PREFIX is empty"),
-        ("", "a:\r", &[], "remove the spaces and control characters"),
+        ("", "a:\r", &[], "Check --key-prefix, QUORUMLOCK_KEY_PREFIX and"),
         ("", "a:", &["--key-prefix", ""], "--key-prefix is empty"),
         ("key_prefix = 'b:'", "a:", &[], r#"is "a:", but key_prefix in the config file is "b:""#),
         ("existing_fleet = true", "a:", &[], "either new_fleet or existing_fleet"),
@@ -100,6 +100,41 @@ fn key_prefix_comes_from_the_option_the_variable_or_the_file() {
         assert!(fleet[0].exists(&format!("{used}marker")));
     }
     assert!(!fleet[0].exists("quorumlock:marker"));
+}
+
+#[test]
+fn key_prefix_with_invisible_characters_is_refused() {
+    let server = Server::start();
+    for (file, option) in [
+        ("key_prefix = 'quorumlock: '", &[][..]),
+        ("key_prefix = \"a\\tb:\"", &[]),
+        ("", &["--key-prefix", "\u{a0}quorumlock:"]),
+    ] {
+        for command in [&["run", "job", "true"][..], &["who"], &["fleet", "admit"]] {
+            let output = configured(file, &server.url(), &[option, command].concat(), 64);
+            assert!(output.contains("remove the surrounding whitespace"), "{output}");
+        }
+    }
+    assert_eq!(server.keys(), [""; 0]);
+}
+
+#[test]
+fn max_ttl_needs_a_unit_from_1000_and_is_at_most_a_day() {
+    let server = Server::start();
+    for (file, option, cause) in [
+        ("max_ttl = 30000", &[][..], "needs a unit"),
+        ("max_ttl = '1000'", &[], "needs a unit"),
+        ("", &["--max-ttl", "30000"], "needs a unit"),
+        ("max_ttl = '25h'", &[], "max_ttl must be at most a day"),
+    ] {
+        let output = configured(file, &server.url(), &[option, &["run", "a", "true"]].concat(), 64);
+        assert!(output.contains(cause), "{output}");
+    }
+    assert_eq!(server.keys(), [""; 0]);
+
+    for file in ["max_ttl = 999", "max_ttl = '30000ms'", "max_ttl = '1d'\nconnect_timeout = 1000"] {
+        configured(file, &server.url(), &["status"], 0);
+    }
 }
 
 #[test]

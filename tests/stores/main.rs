@@ -42,6 +42,8 @@ mod job_writes;
 mod sql;
 #[cfg(all(feature = "conformance", feature = "sqlite"))]
 mod sqlite;
+#[cfg(all(feature = "conformance", feature = "sqlite"))]
+mod sqlite_loss;
 #[cfg(all(feature = "conformance", feature = "mysql", feature = "server-tests"))]
 mod mysql;
 #[cfg(all(feature = "cli", feature = "mysql", feature = "server-tests", feature = "sqlite"))]

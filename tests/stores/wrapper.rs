@@ -7,6 +7,7 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
+    time::Duration,
 };
 
 use futures::StreamExt;
@@ -24,6 +25,7 @@ struct Wrapper {
     reads: AtomicUsize,
     /// Whether it copies the public fields of the profile instead.
     has_own_profile: bool,
+    default_ttl: Option<Duration>,
 }
 
 impl Store for Wrapper {
@@ -45,7 +47,8 @@ impl Store for Wrapper {
     }
 
     fn profile(&self) -> Profile {
-        let inner = self.inner.profile();
+        let mut inner = self.inner.profile();
+        inner.default_ttl = self.default_ttl.unwrap_or(inner.default_ttl);
         if !self.has_own_profile {
             return inner;
         }
@@ -107,5 +110,21 @@ async fn watcher_sees_a_grant_and_a_release_promptly() {
 
         guard.release().await.unwrap();
         assert_eq!(timeout(SECOND, holders.next()).await, Ok(Some(None)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn store_sets_the_ttl_of_a_client_that_sets_none() {
+    let builder =
+        || Locker::builder().store(Wrapper { default_ttl: Some(SECS(45)), ..Wrapper::default() });
+    for (builder, expected) in [
+        (builder(), SECS(45)),
+        (builder().renew_every(SECS(20)), SECS(45)),
+        (builder().max_ttl(SECS(30)), SECS(30)),
+        (builder().ttl(SECS(10)), SECS(10)),
+    ] {
+        let locker = builder.connect().await.unwrap();
+        let validity = locker.acquire("x").await.unwrap().remaining();
+        assert!(validity < expected && validity > expected - SECOND, "{validity:?}");
     }
 }

@@ -9,7 +9,7 @@ use std::{
 use futures::{StreamExt, TryStreamExt, future::join_all, stream};
 
 use super::{
-    calls::{Class, SCAN_TIMEOUT, TRIES, too_many_conflicts},
+    calls::{Class, SCAN_TIMEOUT, TRIES, state_after, too_many_conflicts},
     claim::vacate,
     holder,
     monitor::{unix_ms, write_scratch},
@@ -20,7 +20,7 @@ use super::{
 use crate::{
     backend::{
         interface::{Occupancy, RecordKind},
-        store::{Entry, Health, StoreError, Stored},
+        store::{Entry, Health, Profile, StoreError, Stored},
     },
     types::{Answer, Diagnosis, Holder, NodeFailure, Outcome, REVOKED, holder::age_of, millis},
 };
@@ -198,7 +198,7 @@ impl Session {
                 warnings: health.warnings,
                 ..Diagnosis::default()
             },
-            Ok(Err(error)) => diagnose_error(address, &error),
+            Ok(Err(error)) => diagnose_error(address, &error, &self.calls.profile),
             Err(failure) => Diagnosis::unreachable(address, &failure),
         }
     }
@@ -252,12 +252,10 @@ fn listing_prefix(slots: &[String]) -> Option<&str> {
     slots.first()?.strip_suffix('1')
 }
 
-fn diagnose_error(address: String, error: &StoreError) -> Diagnosis {
+fn diagnose_error(address: String, error: &StoreError, profile: &Profile) -> Diagnosis {
     let problem = match error {
         StoreError::Unavailable(cause) => return Diagnosis::unreachable(address, cause),
-        StoreError::Quarantined(_) => {
-            format!("{error}; wait, or see docs/backends/mysql.md to end a long quarantine")
-        }
+        StoreError::Quarantined(_) => state_after(error, profile).to_string(),
         StoreError::Throttled(cause, _) => format!(
             "limits the requests of this client ({cause}): raise the limit, or reduce the load"
         ),

@@ -6,7 +6,7 @@
 mod entry;
 mod error;
 mod change_signal;
-mod profile;
+pub(crate) mod profile;
 pub(crate) mod key;
 mod contract;
 mod memory;

@@ -42,6 +42,18 @@ pub(crate) fn parse_positive(text: &str) -> Result<Duration, String> {
     if duration.is_zero() { Err("must be greater than zero".into()) } else { Ok(duration) }
 }
 
+/// Like [`parse_positive`], but rejects a number that may be meant in milliseconds, because a restart stops
+/// all clients for `max_ttl`.
+pub(crate) fn parse_max_ttl(text: &str) -> Result<Duration, String> {
+    const MAX_WITHOUT_UNIT: Duration = Duration::from_secs(1_000);
+
+    let duration = parse_positive(text)?;
+    if duration >= MAX_WITHOUT_UNIT && !text.contains(char::is_alphabetic) {
+        return Err("needs a unit from 1000 upwards, as in \"30000ms\" or \"30s\"".into());
+    }
+    Ok(duration)
+}
+
 /// Like [`parse`], for a duration that is long enough to be meant in months.
 pub(crate) fn parse_period(text: &str) -> Result<Duration, String> {
     if may_mean_months(text) {

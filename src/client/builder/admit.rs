@@ -47,6 +47,7 @@ impl LockerBuilder {
             return Err(ConnectError::NoRuntime.into());
         }
         self.check_key_prefix().map_err(ConnectError::from)?;
+        self.check_max_ttl().map_err(ConnectError::from)?;
         let ttl = self.defaults.ttl;
         let identity = identity::of_process();
 

@@ -6,7 +6,8 @@ use crate::types::ConfigError;
 impl LockerBuilder {
     /// Sets the prefix of all keys. Defaults to `quorumlock:`, or `quorumlock/` on etcd.
     ///
-    /// The prefix is a namespace: clients with different prefixes do not share locks.
+    /// The prefix is a namespace: clients with different prefixes do not share locks. It must not start or end with
+    /// whitespace, or contain control characters.
     ///
     /// An empty prefix logs a warning, because metadata keys such as `max` can then overwrite application keys. To
     /// share locks with another library, use [`raw_lock_keys`](Self::raw_lock_keys).
@@ -63,9 +64,15 @@ impl LockerBuilder {
     }
 
     pub(super) fn check_key_prefix(&self) -> Result<(), ConfigError> {
-        if self.key_prefix.as_deref() != Some("") {
+        let prefix = self.prefix_or_default();
+        // A file with CRLF line endings or a trailing space adds such characters, and nobody sees them.
+        if prefix.trim() != prefix || prefix.contains(char::is_control) {
+            return Err(ConfigError::KeyPrefix { prefix: prefix.to_owned() });
+        }
+        if !prefix.is_empty() {
             return Ok(());
         }
+
         if self.raw_lock_keys {
             return Err(ConfigError::Incompatible {
                 option: "raw_lock_keys",

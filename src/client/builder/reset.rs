@@ -41,6 +41,8 @@ impl LockerBuilder {
     /// ```
     #[doc(hidden)]
     pub async fn prepare_reset(self, old: Self) -> Result<FleetReset, ResetError> {
+        // The old value may be the mistake that is being corrected.
+        self.check_max_ttl().map_err(ConnectError::from)?;
         FleetReset::prepare(old.node_list()?, self.node_list()?).boxed().await
     }
 

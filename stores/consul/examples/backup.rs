@@ -16,8 +16,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         store = store.token(token);
     }
     let builder = Locker::builder().store(store.build()?).wait_timeout(Duration::from_secs(60));
-    // The default TTL of 10 s does not outlast a Consul leader election.
-    let locker = builder.ttl(Duration::from_secs(45)).connect().await?;
+    let locker = builder.connect().await?;
 
     let guard = locker.acquire_fenced("backup").await?;
     println!("backing up with fencing token {}", guard.token());

@@ -319,6 +319,7 @@ impl Store for ConsulStore {
         profile.age_error = self.clock_skew.saturating_mul(2);
         profile.has_notifications = true;
         profile.locality = self.locality;
+        profile.default_ttl = RECOMMENDED_TTL;
         profile
     }
 }

@@ -113,6 +113,8 @@ impl Store for ZooKeeperStore {
         profile.age_error = self.max_clock_skew.saturating_add(RESOLUTION).saturating_mul(2);
         profile.has_notifications = true;
         profile.locality = Locality::Private;
+        // The stock ensemble takes 10 s to detect a hung leader.
+        profile.default_ttl = Duration::from_secs(20);
         profile
     }
 

@@ -25,14 +25,14 @@ async fn long_quarantine_ends_once_short_locks_have_expired() {
     let holder = builder(&server).without_renewal().connect().await.unwrap();
     let lost = holder.acquire("x").await.unwrap();
     // A failover loses the lock.
-    server.sql("UPDATE quorumlock_state SET server = ''; DELETE FROM quorumlock_entries");
+    server.sql("UPDATE quorumlock_state SET server = ''; DELETE FROM quorumlock_entries WHERE name < x'ff'");
     // A client restores the TTL that it has seen recorded, once per quarantine.
     eventually_async("the holder's probe", LIMIT, || !holder.is_ready()).await;
 
     admit(&server).await.unwrap();
     assert!(lost.is_lost(), "two holders");
     drop(builder(&server).connect().await.unwrap().try_acquire("x").await.unwrap());
-    assert_eq!(server.sql("SELECT longest_ttl_ms FROM quorumlock_state"), "10000");
+    assert_eq!(server.sql("SELECT longest_ttl_ms FROM quorumlock_state WHERE id = 1"), "10000");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -84,7 +84,7 @@ fn backdate_quarantine(server: &MySql, elapsed: Duration) {
 
 fn recorded_ttl(server: &MySql) -> Duration {
     Duration::from_millis(
-        server.sql("SELECT longest_ttl_ms FROM quorumlock_state").parse().unwrap(),
+        server.sql("SELECT longest_ttl_ms FROM quorumlock_state WHERE id = 1").parse().unwrap(),
     )
 }
 
@@ -105,7 +105,7 @@ async fn client_with_a_long_ttl_cannot_make_admit_lengthen_the_quarantine() {
 
     // The short locks have not expired yet, so the client restores the original end.
     start_quarantine(&server, HOUR).await;
-    let end = || server.sql("SELECT open_at_ms FROM quorumlock_state");
+    let end = || server.sql("SELECT open_at_ms FROM quorumlock_state WHERE id = 1");
     let end_before = end();
     let (result, _) = tokio::join!(admit(&server), client_reconnects());
     assert_eq!(end(), end_before);

@@ -78,14 +78,14 @@ async fn concurrent_calls_share_statements() {
     assert_eq!(counter(&server, "Com_stmt_execute") - before, 4);
 
     assert_eq!(read.pop(), Some(None));
-    let generation = server.sql("SELECT epoch FROM quorumlock_state");
+    let generation = server.sql("SELECT epoch FROM quorumlock_state WHERE id = 1");
     for (stored, version) in read.into_iter().map(Option::unwrap).zip(versions) {
         assert_eq!(Some(stored.version), version.unwrap());
         assert_eq!(stored.entry, lock("a"));
         assert_eq!(stored.epoch.to_string(), generation);
     }
     let rounding = "SELECT DISTINCT expires_ms - ttl_ms - (version DIV 2048 + 1600000000000)";
-    assert_eq!(server.sql(&format!("{rounding} FROM quorumlock_entries")), "1");
+    assert_eq!(server.sql(&format!("{rounding} FROM quorumlock_entries WHERE version > 0")), "1");
 }
 
 #[tokio::test]
@@ -146,7 +146,7 @@ async fn batch_makes_the_checks_of_an_unbatched_update() {
     let _busy = keep_busy(&store).await;
     let long = Entry::new(Some("a".to_owned()), HOUR, "");
     store.put("0", Some(1), &long).await.unwrap().unwrap();
-    assert_eq!(server.sql("SELECT longest_ttl_ms FROM quorumlock_state"), "3600000");
+    assert_eq!(server.sql("SELECT longest_ttl_ms FROM quorumlock_state WHERE id = 1"), "3600000");
 
     // The first write finds the failover, and the second one its quarantine.
     server.sql("UPDATE quorumlock_state SET server = 'other'");

@@ -106,7 +106,7 @@ async fn corrected_clock_shortens_neither_a_lease_nor_a_quarantine() {
         assert_eq!(stored.remaining().as_secs(), left, "at {time}");
     }
 
-    let count = || server.sql("SELECT COUNT(*) FROM quorumlock_entries");
+    let count = || server.sql("SELECT COUNT(*) FROM quorumlock_entries WHERE name <> x'ff00'");
     assert_eq!((clocked.store.list("").await.unwrap().len(), count().trim()), (1, "3"));
     clocked.set(11).await;
     clocked.store.sweep("").await.unwrap();
@@ -140,7 +140,7 @@ async fn documented_statement_ends_one_quarantine() {
     let (server, mut probe) = (used(MySql::start()), Probe::default());
     probe.longest_ttl = HOUR;
     store(&server).probe(&probe).await.unwrap();
-    let generation = || server.sql("SELECT epoch FROM quorumlock_state");
+    let generation = || server.sql("SELECT epoch FROM quorumlock_state WHERE id = 1");
 
     let restore = "UPDATE quorumlock_state SET created = 1";
     for (change, has_client) in [(None, false), (Some(FAIL_OVER), true), (Some(restore), false)] {

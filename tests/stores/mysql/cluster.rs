@@ -37,7 +37,9 @@ async fn clients_follow_a_proxy_that_keeps_old_connections() {
     first.replicate_from(&second);
     second.replicate_from(&first);
     start_fleet(&format!("{}?allow-replica=true", first.url()));
-    let state = |server: &MySql| server.run("app", "SELECT server, epoch FROM quorumlock_state");
+    let state = |server: &MySql| {
+        server.run("app", "SELECT server, epoch FROM quorumlock_state WHERE id = 1")
+    };
     let replicated = || eventually("replication", LIMIT, || state(&first) == state(&second));
     let (selected, port) = watch::channel(first.port());
     let url = proxy(port).await;

@@ -79,7 +79,7 @@ async fn client_adopts_a_longer_max_ttl_once_per_quarantine_and_warns_once() {
 
     // A failover loses the record.
     let lower_record = "UPDATE quorumlock_state SET longest_ttl_ms = 10000";
-    let recorded = || server.sql("SELECT longest_ttl_ms FROM quorumlock_state");
+    let recorded = || server.sql("SELECT longest_ttl_ms FROM quorumlock_state WHERE id = 1");
     server.sql(&format!("{lower_record}, server = ''"));
     let refusal = store.probe(&Probe::default()).await.unwrap_err();
     assert!(matches!(refusal, StoreError::Quarantined(left) if left > SECS(30)), "{refusal}");
@@ -124,4 +124,21 @@ fn first_runs_of_the_cli_wait_once() {
     let server = MySql::start();
     let binary = env!("CARGO_BIN_EXE_quorumlock");
     crate::support::quarantine::assert_first_runs_wait(binary, &server.url());
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn truncated_entries_allow_no_second_holder() {
+    let server = MySql::start();
+    let truncate = async || drop(server.sql("TRUNCATE quorumlock_entries"));
+    assert_exclusive_after_data_loss(|| default(&server), truncate).await;
+}
+
+#[tokio::test]
+async fn quarantine_of_another_client_names_max_ttl_and_fleet_admit() {
+    let server = MySql::start();
+    let _mistaken = connect_despite_quarantine(default(&server).max_ttl(HOUR)).await;
+    let locker = connect_despite_quarantine(default(&server)).await;
+    let error = locker.try_acquire("a").await.unwrap_err().to_string();
+    assert!(error.contains("max_ttl") && error.contains("fleet admit"), "{error}");
 }

@@ -45,7 +45,7 @@ async fn sweeps_work_in_safe_update_mode() {
         for key in ["a", "b", "c"] {
             store.put(key, None, &Entry::new(None, HOUR, "")).await.unwrap().unwrap();
         }
-        server.sql("SET sql_safe_updates = OFF; UPDATE quorumlock_entries SET expires_ms = 0");
+        server.sql("SET sql_safe_updates = OFF; UPDATE quorumlock_entries SET expires_ms = 0 WHERE version > 0");
         store.sweep("").await.unwrap();
         assert_eq!(store.list("").await.unwrap(), []);
     }
@@ -75,7 +75,7 @@ async fn deletions_and_sweeps_are_retried_after_a_deadlock() {
         assert!(store.delete("deleted", version).await.unwrap(), "{event}");
 
         store.put("swept", None, &entry).await.unwrap().unwrap();
-        server.sql("UPDATE quorumlock_entries SET expires_ms = 0");
+        server.sql("UPDATE quorumlock_entries SET expires_ms = 0 WHERE version > 0");
         fail_statements(&server, event, 1213, 2);
         store.sweep("").await.unwrap();
         assert_eq!(store.list("").await.unwrap(), [], "{event}");

@@ -115,12 +115,12 @@ async fn other_users_of_uuid_short_start_no_quarantine() {
     let server = used(MySql::start());
     let store = store(&server);
     store.probe(&Probe::default()).await.unwrap();
-    let generation = server.sql("SELECT epoch FROM quorumlock_state");
+    let generation = server.sql("SELECT epoch FROM quorumlock_state WHERE id = 1");
     for _ in 0..3 {
         server.sql("DO BENCHMARK(4000000, UUID_SHORT())");
         store.probe(&Probe::default()).await.unwrap();
     }
-    assert_eq!(server.sql("SELECT epoch FROM quorumlock_state"), generation);
+    assert_eq!(server.sql("SELECT epoch FROM quorumlock_state WHERE id = 1"), generation);
 }
 
 #[tokio::test]
@@ -131,34 +131,6 @@ async fn dropped_tables_are_recreated_with_a_quarantine() {
     server.sql("DROP TABLE quorumlock_entries, quorumlock_state");
     let is_quarantined = || matches!(locker.nodes()[0].state, NodeState::Quarantined { .. });
     eventually_async("a quarantine", 2 * LIMIT, is_quarantined).await;
-}
-
-#[tokio::test]
-async fn probe_that_finds_the_entries_dropped_starts_a_quarantine() {
-    let server = used(MySql::start());
-    let store = store(&server);
-    store.probe(&Probe::default()).await.unwrap();
-
-    server.sql("DROP TABLE quorumlock_entries");
-    let error = store.probe(&Probe::default()).await.unwrap_err();
-    assert!(matches!(error, StoreError::Quarantined(_)), "{error}");
-}
-
-#[tokio::test]
-async fn full_check_that_finds_the_entries_dropped_starts_a_quarantine() {
-    let server = used(MySql::start());
-    let busy = store(&server);
-    busy.probe(&Probe::default()).await.unwrap();
-    let other = Locker::open(&server.url()).await.unwrap();
-    let _held = other.acquire("x").await.unwrap();
-
-    // A failed call makes the next probe check everything.
-    server.sql("DROP TABLE quorumlock_entries");
-    busy.put("y", None, &Entry::new(None, SECS(60), "")).await.unwrap_err();
-    busy.probe(&Probe::default()).await.unwrap_err();
-
-    server.sql(MySqlStore::SCHEMA);
-    assert!(other.try_acquire("x").await.unwrap_err().is_no_quorum());
 }
 
 #[tokio::test]
@@ -386,7 +358,7 @@ async fn stalled_commits_are_reported_and_fill_no_connections() {
 #[tokio::test]
 async fn unused_long_ttl_expires() {
     let server = used(MySql::start());
-    let longest = || server.sql("SELECT longest_ttl_ms FROM quorumlock_state");
+    let longest = || server.sql("SELECT longest_ttl_ms FROM quorumlock_state WHERE id = 1");
     Locker::builder().urls(&server.url()).max_ttl(HOUR).connect().await.unwrap().shutdown().await;
     let locker = Locker::open(&server.url()).await.unwrap();
     assert!(

@@ -3,6 +3,7 @@
 mod setup;
 mod failures;
 mod data_loss;
+mod marker;
 mod replicas;
 mod cluster;
 mod clock;
@@ -37,7 +38,7 @@ use crate::{
 /// Prepares the server's tables, so that clients with default settings find no quarantine.
 fn used(server: MySql) -> MySql {
     start_fleet(&server.url());
-    server.sql("DELETE FROM quorumlock_entries");
+    server.sql("DELETE FROM quorumlock_entries WHERE name < x'ff'");
     server
 }
 
@@ -55,7 +56,8 @@ fn logging(id: u32) -> MySql {
 }
 
 fn rows(server: &MySql) -> Result<String, String> {
-    server.run("app", "SELECT name, version FROM quorumlock_entries ORDER BY name")
+    server
+        .run("app", "SELECT name, version FROM quorumlock_entries WHERE name < x'ff' ORDER BY name")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

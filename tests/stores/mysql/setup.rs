@@ -175,3 +175,32 @@ async fn user_that_cannot_see_a_table_starts_no_quarantine() {
     assert!(error.to_string().contains("denied"), "{error}");
     other.try_acquire("x").await.unwrap().release().await.unwrap();
 }
+
+#[tokio::test]
+async fn login_that_needs_rsa_names_both_remedies_before_and_after_it_fails() {
+    if !crate::support::summary::is_available("MySQL instead of MariaDB", !super::is_mariadb()) {
+        return;
+    }
+    let server = super::used(MySql::start());
+    server.sql(
+        "CREATE USER app@'127.0.0.1' IDENTIFIED BY 'a'; GRANT ALL ON app.* TO app@'127.0.0.1'",
+    );
+    let diagnose = async |mode: &str| {
+        let url = format!("{}?ssl-mode={mode}", server.url().replace("root", "app:a"));
+        match Locker::builder().urls(&url).inspect_only().connect().await {
+            Ok(locker) => locker.diagnose().await[0].warnings.concat(),
+            Err(error) => error.to_string(),
+        }
+    };
+
+    let uncached = diagnose("DISABLED").await;
+    assert!(!diagnose("REQUIRED").await.contains("mysql-rsa"));
+    let cached = diagnose("DISABLED").await;
+    assert!(
+        uncached.contains("not cached") && cached.contains("next restart"),
+        "{uncached} {cached}"
+    );
+    for advice in [uncached, cached] {
+        assert!(advice.contains("ssl-mode=REQUIRED") && advice.contains("mysql-rsa"), "{advice}");
+    }
+}

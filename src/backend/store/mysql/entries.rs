@@ -20,10 +20,11 @@ use sqlx::{
 use super::{
     error::{DUPLICATE_KEY, NO_SUCH_TABLE, is_collision, number},
     lead::{self, Notes},
+    limits::Priority,
     role::Role,
     route::Route,
     sql, state,
-    state_row::{self, Statement, Update},
+    state_row::{self, IfMissing, Statement, Update},
 };
 use crate::backend::store::{
     entry::{Entry, Kind, Stored},
@@ -49,11 +50,19 @@ pub(super) async fn write(
     role: &Role,
     route: Option<&Route>,
     (key, expected, entry): (&str, Option<u64>, &Entry),
+    priority: Priority,
 ) -> sqlx::Result<Result<Option<u64>>> {
     // The TTL that the state row must cover, which is zero if the entry is not a lock.
     let lock_ttl = lock_ttl(entry);
-    for _ in 0..TRIES {
-        let statement = write_statement(key, expected, entry, lock_ttl);
+    for attempt in 0..TRIES {
+        // A renewal that has changed the holder after all succeeds at its second attempt.
+        let is_renewal = matches!(priority, Priority::Renewal) && attempt == 0;
+        let text = match expected {
+            None => sql::INSERT,
+            Some(_) if lock_ttl.is_zero() || is_renewal => sql::UPDATE_WITHOUT_GRANT,
+            Some(_) => sql::UPDATE,
+        };
+        let statement = write_statement(text, key, expected, entry, lock_ttl);
         let done = match statement.execute(&mut *connection).await {
             Ok(done) => done,
             // An insertion has found an existing entry, which is a conflict.
@@ -119,8 +128,9 @@ async fn resolve_miss(
         return Ok(Miss::Refused(refusal));
     }
 
-    // 3. The state row may be outdated, or its recorded TTL may be too short for this lock.
-    let update = Update { ttl: Some(lock_ttl), ..Update::default() };
+    // 3. The state row or the marker may be outdated, or the recorded TTL too short for this lock.
+    let created = state::created(connection).await?;
+    let update = Update { ttl: Some(lock_ttl), created, if_missing: IfMissing::Leave };
     let state = match state_row::synchronize(connection, route, update).await? {
         Ok(Some(state)) => state,
         Ok(None) => return Ok(Miss::Refused(state::missing())),
@@ -143,13 +153,13 @@ async fn resolve_miss(
 }
 
 fn write_statement<'q>(
+    text: &'static str,
     key: &'q str,
     expected: Option<u64>,
     entry: &'q Entry,
     lock_ttl: Duration,
 ) -> Statement<'q> {
     let holder = entry.holder.as_ref().map(String::as_bytes);
-    let text = if expected.is_some() { sql::UPDATE } else { sql::INSERT };
     let query = sqlx::query(text)
         .bind(holder)
         .bind(entry.data.as_bytes())

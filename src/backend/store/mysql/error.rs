@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 
 use sqlx::{Error, mysql::MySqlDatabaseError};
 
+use super::login;
 use crate::backend::{
     certificate_advice::{OLD_VERSION, advise_ca},
     store::error::StoreError,
@@ -91,8 +92,7 @@ pub(super) fn of_statement(error: Error) -> StoreError {
     match number(&error) {
         Some(_) if is_denied(&error) => StoreError::rejected(format!(
             "{message}; grant SELECT, INSERT, UPDATE and DELETE on quorumlock_entries and quorumlock_state, \
-             and either grant CREATE, or run the output of `quorumlock schema` (MySqlStore::SCHEMA) as a migration; \
-             if the tables were dropped, stop all clients first"
+             and either grant CREATE, or run the output of `quorumlock schema` (MySqlStore::SCHEMA) as a migration"
         )),
         Some(NO_DATABASE) => {
             StoreError::rejected("no database is selected; add one, as in mysql://host/app")
@@ -125,9 +125,27 @@ pub(super) fn of_connection(error: Error) -> StoreError {
         StoreError::rejected(
             "the certificate in ssl-cert is X.509 version 1; reissue it as version 3",
         )
+    } else if error.to_string().contains(login::RSA_IS_DISABLED) {
+        StoreError::rejected(format!(
+            "the server has not cached this login, as after a restart, and needs the password encrypted; {}",
+            login::REMEDY
+        ))
     } else if is_final {
         StoreError::rejected(advise_ca(error.to_string(), "ssl-ca in the URL"))
     } else {
         of_statement(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn login_without_rsa_names_both_remedies() {
+        let cause = "RSA auth backend disabled; enable feature `mysql-rsa` or use TLS.";
+        let error = of_connection(Error::Configuration(cause.into()));
+        assert!(matches!(&error, StoreError::Rejected(_)));
+        assert!(error.to_string().contains(login::REMEDY), "{error}");
     }
 }

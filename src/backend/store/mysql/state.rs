@@ -74,13 +74,9 @@ pub(super) fn missing() -> StoreError {
     )
 }
 
-/// Returns the result of [`sql::CREATED`], or 0 if the entries were dropped.
+/// Returns the result of [`sql::CREATED`].
 pub(super) async fn created(connection: &mut MySqlConnection) -> sqlx::Result<i64> {
-    match text::fetch_one(connection, sql::CREATED).await {
-        // The probe must go on to record the loss, or the table could return without a quarantine.
-        Err(error) if number(&error) == Some(NO_SUCH_TABLE) => Ok(0),
-        row => row.map(|(created,)| created),
-    }
+    text::fetch_one(connection, sql::CREATED).await.map(|(created,)| created)
 }
 
 /// Checks the privileges. Returns when the tables were [`created`], or `None` if one is missing.
@@ -100,16 +96,6 @@ pub(super) async fn check_tables(connection: &mut MySqlConnection) -> sqlx::Resu
         }
     }
     if has_tables { created(connection).await.map(Some) } else { Ok(None) }
-}
-
-/// Records that the entries were dropped, or the table could return without a quarantine. The
-/// privileges must have been [checked](check_tables), because a hidden table looks the same.
-pub(super) async fn note_dropped_entries(connection: &mut MySqlConnection) -> sqlx::Result<()> {
-    match connection.execute(sql::NOTE_DROP).await {
-        // Without the state row, no lock is granted anyway.
-        Err(error) if number(&error) == Some(NO_SUCH_TABLE) => Ok(()),
-        result => result.map(drop),
-    }
 }
 
 /// Returns whether abandoned writes wait on the server. Each further one would leave a connection there.

@@ -36,7 +36,7 @@ const PUT: &str = "
     SELECT slot + max(?, coalesce((SELECT seq FROM sqlite_sequence WHERE name = 'quorumlock_entries'), 0)),
         name, holder, data, ttl_ms, ttl_ms + ?
     FROM writes WHERE name NOT NULL AND (SELECT version FROM quorumlock_entries e WHERE e.name = writes.name) IS expected
-        AND (marker IS NULL OR EXISTS (SELECT 1 FROM quorumlock_entries WHERE version = marker))
+        AND EXISTS (SELECT 1 FROM quorumlock_entries WHERE version = marker)
     RETURNING name, version";
 
 /// [`PUT`] with a number of slots for its `writes`.
@@ -68,7 +68,7 @@ struct Write {
     key: String,
     expected: Option<u64>,
     entry: Entry,
-    marker: Option<i64>,
+    marker: i64,
     requested: Moment,
     reply: oneshot::Sender<Result<Option<u64>>>,
 }
@@ -78,8 +78,7 @@ pub(super) struct Batches(Mutex<Vec<Write>>);
 
 impl Batches {
     /// Writes an entry at the `expected` version. Returns the new version, or `None` on a conflict.
-    /// A `marker` is the random ID of the table. With one, the write also conflicts if the table has
-    /// been replaced.
+    /// `marker` is the random ID of the table, so the write also conflicts if that has been replaced.
     ///
     /// The write is queued first. The caller that next gets the *turn*, the mutex that orders this
     /// client's statements, sends the queued writes of all callers.
@@ -89,7 +88,7 @@ impl Batches {
         key: &str,
         expected: Option<u64>,
         entry: &Entry,
-        marker: Option<i64>,
+        marker: i64,
     ) -> Result<Option<u64>> {
         let (reply, mut receiver) = oneshot::channel();
         let key = key.to_owned();
@@ -186,7 +185,7 @@ fn statement(writes: &[Write]) -> impl sqlx::Execute<'_, sqlx::Sqlite> {
             .bind(write.map(|write| write.entry.data.as_bytes()))
             .bind(write.map(|write| ttl_ms(write.entry.ttl)))
             .bind(write.and_then(|write| write.expected).map(signed))
-            .bind(write.and_then(|write| write.marker));
+            .bind(write.map(|write| write.marker));
     }
     let now = Clock::System.unix_ms();
     // The time is rounded up, so that the age is a lower bound.

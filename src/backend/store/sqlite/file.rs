@@ -123,6 +123,11 @@ impl Database {
         self.file.lock().and_then(|file| file.replaced)
     }
 
+    /// Returns the ID of the file that the latest statement has found, if any.
+    pub(super) fn file_id(&self) -> Option<u64> {
+        self.file.lock().map(|file| file.id).filter(|id| *id != 0)
+    }
+
     /// Creates an empty file, unless one exists. SQLite would not give the group write access.
     pub(super) fn create(&self) -> io::Result<()> {
         if matches!(self.connections, Connections::Shared(_)) || self.path.exists() {
@@ -281,8 +286,8 @@ impl Turn<'_> {
 
 /// Takes a connection from the application's pool, in a task that outlives a cancelled caller.
 ///
-/// If sqlx were interrupted, it would close the connection, or return it to the pool in an open
-/// transaction, where the application's later writes would be lost.
+/// If sqlx were interrupted, it would close the connection, and with it the application's temporary
+/// tables or in-memory database.
 #[expect(clippy::disallowed_methods, reason = "the pool's `acquire_timeout` bounds the task")]
 async fn borrow(pool: &SharedPool<Sqlite>) -> sqlx::Result<Borrowed<Sqlite>> {
     let reservation = pool.reserve().await?;

@@ -90,7 +90,7 @@ pub(crate) enum Action {
     ///
     /// Exits with status 1 if a problem is found or any node is not voting. Warnings do not change
     /// the status. They include a recorded TTL that lengthens Redis quarantines, a Sentinel
-    /// failover that takes too long for held locks, and the risk of a paused etcd leader.
+    /// failover that takes too long for held locks, and a MySQL login that a restart will break.
     ///
     /// JSON fields: is_well, those of "quorumlock status" except job_records, and for each node
     /// also master, version, policy, appendonly, lacks_rights, clock_off_ms, to_do and warnings.

@@ -46,9 +46,10 @@ pub(crate) struct Servers {
     pub(crate) key_prefix: Option<String>,
     /// Longest allowed --ttl, and the length of a quarantine; use the same value in every program [default: 10s]
     ///
-    /// Redis, PostgreSQL and MySQL grant no locks for this long when they are new, and after a
-    /// possible data loss. On other servers, the default is 1m. This option overrides the variable,
-    /// which overrides max_ttl in the config file. An empty value counts as unset.
+    /// Redis, PostgreSQL, MySQL and SQLite grant no locks for this long when they are new, and after a
+    /// possible data loss, so the limit is 1d. On etcd, the default is 1m. A number from 1000 upwards
+    /// needs a unit. This option overrides the variable, which overrides max_ttl in the config file.
+    /// An empty value counts as unset.
     #[arg(long, value_name = "TIME", global = true, env = "QUORUMLOCK_MAX_TTL")]
     pub(crate) max_ttl: Option<String>,
     /// Quarantine empty servers, which is the default, even if the config file sets new_fleet

@@ -28,10 +28,6 @@ pub(super) fn choose(
     if prefix.is_empty() {
         return Err(format!("{VARIABLE} is empty; {SHARED_PREFIX}"));
     }
-    // An environment file with CRLF line endings or a trailing space adds such characters.
-    if prefix.trim() != prefix || prefix.contains(char::is_control) {
-        return Err(format!("{VARIABLE} is {prefix:?}; remove the spaces and control characters"));
-    }
     match from_file {
         Some(other) if other != prefix => Err(format!(
             "{VARIABLE} is {prefix:?}, but key_prefix in the config file is {other:?}; remove the wrong one"

@@ -13,15 +13,25 @@ use crate::{
 };
 
 /// The excuses for a second holder.
-const CAUSES: [(Excuse, &str); 5] = [
+const CAUSES: [(Excuse, &str); 6] = [
     (Excuse::ForcedRelease, "An operator freed a lock whose holder was still running"),
     (Excuse::ClockJump, "A server's clock jumped forward, which expired the lock early"),
-    (Excuse::DeletedFile, "An operator deleted an SQLite file, and a new client created it again"),
+    (
+        Excuse::DeletedFile,
+        "An operator deleted an SQLite file, and a client of 0.2.0 created it again",
+    ),
     (
         Excuse::UndetectedLoss,
         "A server lost data undetectably, as in the restore of an etcd backup",
     ),
-    (Excuse::PausedLeader, "A paused etcd leader revoked a lease that had been renewed"),
+    (
+        Excuse::PausedLeader,
+        "A paused etcd leader revoked a lease that a client of 0.2.0 had renewed",
+    ),
+    (
+        Excuse::LaggingAddress,
+        "A stalled client stayed on the old master after its address had moved",
+    ),
 ];
 
 pub(crate) fn render(totals: &BTreeMap<String, Total>, findings: &str) -> String {

@@ -25,7 +25,7 @@ pub enum Effect {
     LostLocks,
     /// The nodes may lose job records, or return to older ones.
     LostRecords,
-    /// An operator deletes or empties an SQLite file, which only the clients that have used it can detect.
+    /// An operator deletes or empties an SQLite file, which a new client of 0.2.0 does not detect.
     DeletedFile,
     /// A restore or a repeated Redis request can make a used ticket valid again.
     RevivedTickets,
@@ -37,8 +37,10 @@ pub enum Effect {
     ClockSetBack,
     /// The guarantees list the fault as a risk of two holders.
     UndetectedLoss,
-    /// etcd's leader is paused for longer than a lease has left.
+    /// etcd's leader is paused for longer than the lease of a client of 0.2.0 has left.
     PausedLeader,
+    /// A plain address leads to a new master, while the old one still accepts writes.
+    MovedAddress,
     /// An operator frees a lock.
     ForcedRelease,
     /// The client's process is killed.

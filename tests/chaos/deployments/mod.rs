@@ -1,6 +1,7 @@
 //! The built-in deployments. Each schedule starts its own servers.
 
 mod redis;
+mod replicated;
 mod failover;
 mod etcd;
 mod postgres;
@@ -23,6 +24,11 @@ pub(crate) struct Kind {
     pub(crate) start: fn(&Plan) -> Box<dyn Servers>,
 }
 
+/// Whether a client of the previous release takes part, to which some faults can give a second holder.
+fn has_released_client() -> bool {
+    std::env::var_os("CHAOS_RELEASED").is_some()
+}
+
 pub(crate) fn all() -> Vec<Kind> {
     [
         redis::KINDS,
@@ -32,7 +38,7 @@ pub(crate) fn all() -> Vec<Kind> {
         postgres::KINDS,
         &[mysql::kind()],
         sqlite::KINDS,
-        &[failover::SHARDED],
+        &[failover::SHARDED, replicated::KIND],
     ]
     .concat()
 }

@@ -3,14 +3,17 @@
 use std::{cell::Cell, thread, time::Duration};
 
 use futures::{FutureExt, future::LocalBoxFuture};
-use quorumlock::conformance::chaos::{
-    Deployment, Effect, Layer, Plan, Profile, Setting, Stage,
-    workload::{Dice, Role},
+use quorumlock::{
+    conformance::chaos::{
+        Deployment, Effect, Layer, Plan, Profile, Setting, Stage,
+        workload::{Dice, Role},
+    },
+    store::MySqlStore,
 };
 use sqlx::{AssertSqlSafe, Connection, Executor, MySqlConnection};
 use tokio::time::{Instant, sleep};
 
-use super::{Kind, Servers};
+use super::{Kind, Servers, has_released_client};
 use crate::{
     network,
     support::{
@@ -36,7 +39,7 @@ fn installed_server() -> &'static str {
     if is_mariadb() { "mariadb" } else { "mysql" }
 }
 
-const FAULTS: [&str; 14] = [
+const FAULTS: [&str; 16] = [
     "freeze",
     "crash",
     "clean restart",
@@ -49,6 +52,8 @@ const FAULTS: [&str; 14] = [
     "read-only",
     "locked tables",
     "restored dump",
+    "restore beside clients",
+    "emptied table",
     "optimize table",
     "revoked privilege",
 ];
@@ -57,6 +62,16 @@ const TABLES: [&str; 2] = ["quorumlock_entries", "quorumlock_state"];
 const RESTART: [Effect; 2] = [Effect::Stall, Effect::Quarantine];
 const FAILOVER: [Effect; 4] =
     [Effect::Stall, Effect::Quarantine, Effect::LostLocks, Effect::LostRecords];
+
+/// The age from which clients detect a restored dump before their next grant.
+const MIN_DUMP_AGE: Duration = Duration::from_secs(20);
+
+/// Returns the effects of losing entries while the server keeps running.
+fn data_loss() -> Vec<Effect> {
+    let mut effects = FAILOVER.to_vec();
+    effects.extend(has_released_client().then_some(Effect::UndetectedLoss));
+    effects
+}
 
 struct Replicated {
     proxy: Proxy,
@@ -182,7 +197,7 @@ impl Replicated {
         session.close().await.unwrap();
     }
 
-    /// Stops the clients during the restore, as the manual requires.
+    /// Stops the clients during the restore, as the manual requires for a recent dump.
     async fn restore(&self, stage: &Stage<'_>) {
         let dump = self.primary().dump(&[]);
         stage.wait().await;
@@ -193,13 +208,45 @@ impl Replicated {
         stage.without_clients(restore).await;
     }
 
+    async fn restore_beside_clients(&self, stage: &Stage<'_>) {
+        let dump = self.primary().dump(&[]);
+        sleep(MIN_DUMP_AGE).await;
+        let _fault = stage.begin(&[0], &data_loss());
+        // A new client can make the restore fail, by creating a table first.
+        let deadline = Instant::now() + MIN_DUMP_AGE;
+        while let Err(error) = self.primary().try_load(&dump) {
+            assert!(Instant::now() < deadline, "{error}");
+        }
+        self.wait_for_detection(&self.generation(), stage.duration).await;
+    }
+
+    async fn empty_table(&self, stage: &Stage<'_>) {
+        let recreate = format!("DROP TABLE quorumlock_entries; {}", MySqlStore::SCHEMA);
+        let losses = ["TRUNCATE quorumlock_entries", "DELETE FROM quorumlock_entries", &recreate];
+        let (before, loss) = (self.generation(), stage.dice.pick(&losses));
+        let _fault = stage.begin(&[0], &data_loss());
+        // A deletion can lose a deadlock with a client.
+        while let Err(error) = self.primary().run("app", loss) {
+            assert!(error.contains("Deadlock"), "{error}");
+        }
+        self.wait_for_detection(&before, self.plan.ttl * 3).await;
+    }
+
     async fn optimize(&self, stage: &Stage<'_>) {
-        let generation = || self.primary().sql("SELECT epoch FROM quorumlock_state");
-        let (before, deadline) = (generation(), Instant::now() + self.plan.ttl * 3);
+        let before = self.generation();
         let _quarantine = stage.begin(&[0], &[Effect::Quarantine]);
         self.primary().sql(&format!("OPTIMIZE TABLE {}", stage.dice.pick(&TABLES)));
-        // Only a probe detects the new table, and tickets that are issued until then also end.
-        while generation() == before && Instant::now() < deadline {
+        self.wait_for_detection(&before, self.plan.ttl * 3).await;
+    }
+
+    fn generation(&self) -> String {
+        self.primary().sql("SELECT epoch FROM quorumlock_state WHERE id = 1")
+    }
+
+    /// Waits until a client has ended the generation `before`, with the tickets that were issued in it.
+    async fn wait_for_detection(&self, before: &str, limit: Duration) {
+        let deadline = Instant::now() + limit;
+        while self.generation() == before && Instant::now() < deadline {
             sleep(Duration::from_millis(500)).await;
         }
     }
@@ -244,6 +291,8 @@ impl Replicated {
                 self.stall(stage, dice.pick(&locks), "UNLOCK TABLES").await;
             }
             "restored dump" => self.restore(stage).await,
+            "restore beside clients" => self.restore_beside_clients(stage).await,
+            "emptied table" => self.empty_table(stage).await,
             "optimize table" => self.optimize(stage).await,
             "revoked privilege" => {
                 let privilege = dice.pick(&["SELECT", "INSERT", "UPDATE", "DELETE"]);

@@ -277,3 +277,13 @@ fn revocation_during_the_wait_excuses_no_loss() {
     lost.clone().at(12_000, 2, revoking()).violates(&[Rule::HolderSurvives]);
     lost.at(21_000, 2, revoking()).violates(&[]);
 }
+
+#[test]
+fn moved_address_excuses_only_a_holder_that_was_delayed() {
+    let moved = renewed_until(1, 34_000).fault((30_000, 50_000), &[0], &[Stall, MovedAddress]);
+    let overlap = moved.grant(36_000, B);
+    overlap.violates(&[Rule::Exclusion]);
+    overlap.clone().fault_of(3, (31_000, 32_000), &[0], &[Stall]).violates(&[Rule::Exclusion]);
+    overlap.clone().fault_of(1, (28_000, 29_000), &[0], &[Stall]).violates(&[Rule::Exclusion]);
+    overlap.fault_of(1, (31_000, 32_000), &[0], &[Stall]).violates(&[]);
+}

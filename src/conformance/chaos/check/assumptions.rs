@@ -40,6 +40,8 @@ fn find(
         Some(Excuse::ClockJump)
     } else if faults.any(Effect::PausedLeader, recent) {
         Some(Excuse::PausedLeader)
+    } else if was_left_behind(facts, holder, recent) {
+        Some(Excuse::LaggingAddress)
     } else if faults.any(Effect::UndetectedLoss, recent) {
         Some(Excuse::UndetectedLoss)
     } else if faults.any(Effect::DeletedFile, recent) && has_new_client(facts, since_request) {
@@ -47,6 +49,17 @@ fn find(
     } else {
         None
     }
+}
+
+/// Whether another fault may have kept the holder's client from following a moved address in time.
+fn was_left_behind(facts: &Facts<'_>, holder: Option<ClientId>, recent: Period) -> bool {
+    let delays_holder = |span: &Span| {
+        !span.fault.has(Effect::MovedAddress) && holder.is_none_or(|client| span.affects(client))
+    };
+    facts.faults.during(Effect::MovedAddress, recent).any(|moved| {
+        let since_move = Period::new(moved.from, recent.to);
+        facts.faults.during(Effect::Stall, since_move).any(delays_holder)
+    })
 }
 
 /// Whether an operator's forced release can have freed the lock in the `recent` period. The holder

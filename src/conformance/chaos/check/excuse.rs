@@ -10,6 +10,7 @@ pub enum Excuse {
     UndetectedLoss,
     DeletedFile,
     PausedLeader,
+    LaggingAddress,
     ForcedRelease,
     LongStall,
     SlowReclaim,
@@ -29,7 +30,7 @@ pub enum Excuse {
 }
 
 impl Excuse {
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 24] = [
         Self::ClockJump,
         Self::ClockSetBack,
         Self::ClockBehind,
@@ -37,6 +38,7 @@ impl Excuse {
         Self::UndetectedLoss,
         Self::DeletedFile,
         Self::PausedLeader,
+        Self::LaggingAddress,
         Self::ForcedRelease,
         Self::LongStall,
         Self::SlowReclaim,
@@ -69,11 +71,10 @@ impl Excuse {
             Self::ClockBehind => guarantees("If the clock is far behind, new tokens can be"),
             Self::RevertedTokens => ("operations.md", "The servers reverted to older data"),
             Self::UndetectedLoss => guarantees("Each of these cases can allow two holders."),
-            Self::DeletedFile => {
-                ("backends/sqlite.md", "one that does not can acquire a lock that is still held")
-            }
-            Self::PausedLeader => {
-                ("backends/etcd.md", "can revoke leases that its successor has renewed")
+            Self::DeletedFile => ("upgrading.md", "a deleted SQLite file"),
+            Self::PausedLeader => ("upgrading.md", "a paused etcd leader"),
+            Self::LaggingAddress => {
+                ("backends/redis.md", "is paused or cut off in the seconds after the promotion")
             }
             Self::ForcedRelease => guarantees("An operator deletes a lock's key."),
             Self::LongStall => guarantees("that is shorter than half the TTL"),

@@ -25,7 +25,7 @@ use quorumlock::{
 use tokio::time::{sleep, timeout};
 
 use self::members::{ALL, Members};
-use super::{Kind, Servers};
+use super::{Kind, Servers, has_released_client};
 use crate::{network, support::Proxy};
 
 pub(super) const KINDS: &[Kind] = &[Kind {
@@ -61,6 +61,8 @@ struct Etcd {
     members: Members,
     proxies: [Proxy; 3],
     ttl: Duration,
+    /// The end of the latest fault that has caused an election.
+    term_began: Cell<Instant>,
     impairments: RefCell<Vec<Impairment>>,
 }
 
@@ -74,7 +76,14 @@ impl Etcd {
     fn start(plan: &Plan) -> Box<dyn Servers> {
         let members = Members::start();
         let proxies = ALL.map(|member| Proxy::start(members.0.port(member)));
-        Box::new(Self { members, proxies, ttl: plan.ttl, impairments: RefCell::default() })
+        let term_began = Cell::new(Instant::now());
+        Box::new(Self {
+            members,
+            proxies,
+            ttl: plan.ttl,
+            term_began,
+            impairments: RefCell::default(),
+        })
     }
 
     /// Runs a fault of `members`, and passes it the affected nodes: the cluster if this fault and
@@ -126,7 +135,7 @@ impl Etcd {
         self.interrupt(stage, members, duration, kill, restart).await;
     }
 
-    /// A paused leader revokes leases only after it resumes, so the pause itself excuses nothing.
+    /// A paused leader revokes leases after it resumes, which must only affect a released client.
     async fn pause(&self, stage: &Stage<'_>, members: &[usize]) {
         let (leader, term) = self.members.leader(&ALL).await;
         let (started, has_leader, mut revocations) = (Instant::now(), Cell::new(false), None);
@@ -141,7 +150,7 @@ impl Etcd {
             }
         };
         let thaw = async || {
-            if has_leader.get() && started.elapsed() > SAFE_PAUSE {
+            if has_released_client() && has_leader.get() && started.elapsed() > SAFE_PAUSE {
                 revocations = Some(stage.begin(CLUSTER, &[PausedLeader]));
             }
             for member in members {
@@ -175,7 +184,7 @@ impl Etcd {
     }
 
     async fn inject_into_servers(&self, name: &str, stage: &Stage<'_>) {
-        let (leader, _) = self.members.leader(&ALL).await;
+        let (leader, term) = self.members.leader(&ALL).await;
         let (follower, any) = (stage.dice.pick(&others(&[leader])), stage.dice.pick(&ALL));
         let majority = if stage.dice.chance(40) { ALL.into() } else { others(&[any]) };
         match name {
@@ -212,14 +221,18 @@ impl Etcd {
                 self.impair(&[any], compact).await;
             }
             "full database" => {
-                // Acquisitions fail, but holders must keep their locks.
-                let _fault = stage.begin(CLUSTER, &[Latency]);
+                // Acquisitions fail, but holders must keep their locks, unless they need new leases.
+                let is_new_term = self.term_began.get().elapsed() < self.ttl;
+                let _fault = stage.begin(CLUSTER, &[if is_new_term { Stall } else { Latency }]);
                 self.members.alarm(any, AlarmAction::Activate).await;
                 stage.wait().await;
                 self.members.alarm(any, AlarmAction::Deactivate).await;
             }
             "restore" => self.restore(stage).await,
             _ => panic!("no fault is named {name}"),
+        }
+        if self.members.leader(&ALL).await.1 != term {
+            self.term_began.set(Instant::now());
         }
     }
 

@@ -55,7 +55,7 @@ impl Database {
         let is_synchronous = dice.chance(40) || plan.setting == Setting::TrustDurability;
         let pair = Pair::start(is_synchronous, dice.chance(50));
         // A client of the previous release would install its own revision, which has no readers.
-        let prefers_migration = dice.chance(50) || std::env::var_os("CHAOS_RELEASED").is_some();
+        let prefers_migration = dice.chance(50) || super::has_released_client();
         let is_migrated = schema::prepare(&pair.primary(), plan.setting, prefers_migration);
         pair.add_standby();
         if is_migrated && !is_synchronous && dice.chance(50) {

@@ -126,6 +126,20 @@ async fn downgrade_leaves_the_key_on_its_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn downgrade_leaves_a_changed_value() {
+    let etcds = Etcds::start(1);
+    let (locker, mut client) = (connect(&etcds).await, observer(&etcds).await);
+    let writer = locker.acquire_fenced("r").await.unwrap();
+    // An earlier copy of the request has applied, and a revocation has followed it.
+    let key = only_key(&mut client).await;
+    let same_lease = PutOptions::new().with_ignore_lease();
+    client.put(key.key(), "reader changed", Some(same_lease)).await.unwrap();
+
+    let _reader = locker.downgrade(writer).await.unwrap();
+    assert_eq!(only_key(&mut client).await.value(), b"reader changed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn thousands_of_locks_survive_a_crash_of_the_leader() {
     let etcds = Etcds::start(3);

@@ -100,6 +100,16 @@ async fn declared_client_quarantines_a_file_that_it_has_seen_emptied() {
 }
 
 #[tokio::test]
+async fn running_client_quarantines_a_table_that_0_2_0_has_marked_again() {
+    let file = File::used();
+    let running = SqliteStore::open(file.path());
+    running.probe(&Probe::default()).await.unwrap();
+    run(&file, "REPLACE INTO quorumlock_entries VALUES (-7, x'ff00', NULL, x'', 0, 1 << 62)").await;
+    let refusal = running.probe(&Probe::default()).await;
+    assert!(matches!(refusal, Err(StoreError::Quarantined(_))), "{refusal:?}");
+}
+
+#[tokio::test]
 async fn files_of_earlier_releases_are_not_quarantined() {
     for rows in [
         "INSERT INTO quorumlock_entries VALUES (7, x'61', NULL, x'', 1000, 1000)",

@@ -4,6 +4,8 @@ pub(crate) mod urls;
 pub(crate) mod credentials;
 #[cfg(feature = "rustls")]
 pub(crate) mod tls;
+#[cfg(feature = "cron")]
+pub(crate) mod duration;
 pub(crate) mod majority;
 pub(crate) mod validity;
 pub(crate) mod raw_key_error;

@@ -158,6 +158,8 @@ fn every_is_aligned_to_the_epoch() {
         ("@every 5m", 300_000),
         ("@every 1.5h", 5_400_000),
         ("@every 100ms", 100),
+        ("@every 1d", 86_400_000),
+        ("@every 1.5 weeks", 907_200_000),
         ("TZ=Asia/Kolkata @every 7h0m1s", 25_201_000),
     ] {
         let every = Schedule::every(Duration::from_millis(millis));
@@ -169,7 +171,8 @@ fn every_is_aligned_to_the_epoch() {
 fn invalid_expression_names_its_part() {
     for (field, expressions) in [
         ("period", &["@every", "@every 0s", "@every -5m", "@every 99ms", "@every 5"][..]),
-        ("period", &["@every 1d", "@every 1M", "@every 99999999999999999999h", "@every 5m * * *"]),
+        ("period", &["@every 1,440m", "@every 02:30:00", "@every 1month", "@every 1h30"]),
+        ("period", &["@every 1M", "@every 99999999999999999999h", "@every 5m * * *"]),
         ("time zone", &["TZ= 0 3 * * *", "CRON_TZ=Mars 0 3 * * *", "TZ=Mars @every 5m"]),
         ("expression", &["", "TZ=UTC", "@reboot", "@every5m", "0 0 3 * * * 2027"]),
         // Replicas would disagree on cronie's random values.
@@ -209,7 +212,8 @@ fn text_parses_back_to_the_same_times() {
     ];
     let mut rng = StdRng::seed_from_u64(63);
     let longest = format!("{}00 * * * *", "0,".repeat(507));
-    let mut schedules = vec![cron(&longest), cron("@WEEKLY"), Schedule::every(Duration::MAX)];
+    let mut schedules =
+        vec![cron(&longest), cron("@WEEKLY"), Schedule::every(Duration::from_hours(100_000_000))];
     for _ in 0..200 {
         let expression = VALUES.map(|values| *values.choose(&mut rng).unwrap()).join(" ");
         let zone = ["utc", "Europe/Berlin", "Etc/GMT+5", "australia/lord_howe"].choose(&mut rng);
@@ -232,4 +236,38 @@ fn text_parses_back_to_the_same_times() {
 fn reboot_is_refused_with_a_remedy() {
     let error = Schedule::cron("@reboot", "UTC").unwrap_err().to_string();
     assert!(error.contains("run --once-per"), "{error}");
+}
+
+#[test]
+fn step_up_to_the_size_of_its_field_is_accepted() {
+    assert_times("*/60 */24 * * *", NEW_YEAR, "%dT%H:%M", "02T00:00 03T00:00");
+    assert_times("*/60 0 0 */31 */12 *", NEW_YEAR, "%F", "2028-01-01");
+    assert_times("0 0 * * */7", NEW_YEAR, "%a", "Sun Sun");
+}
+
+#[test]
+fn mistake_is_refused_with_a_spelling_that_works() {
+    // In a valid expression, the advice replaces the wrong part.
+    for (expression, wrong, advice) in [
+        ("*/90 * * * *", None, "@every 90m"),
+        ("*/61 * * * * *", None, "@every 61s"),
+        ("0 */48 * * *", None, "@every 48h"),
+        ("5,10-40/300 * * * *", None, "@every 300m"),
+        ("0 0 */32 * *", None, "@every 32d"),
+        ("0 0 * * MON/14", None, "@every 14d"),
+        ("0 22-6 * * *", Some("22-6"), "22-23,0-6"),
+        ("0 12,23-5/2 * * *", Some("12,23-5/2"), "12,23,1,3,5"),
+        ("0 0 * * sat-MON", Some("sat-MON"), "6,0-1"),
+        ("0 0 1 NOV-FEB *", Some("NOV-FEB"), "11-12,1-2"),
+        ("0 3 * * * 2027", None, "0 3 * * *"),
+        ("0 18 ? * MON-FRI *", None, "0 18 ? * MON-FRI"),
+        ("30 0 3 * * * 2027-2030", None, "30 0 3 * * *"),
+    ] {
+        let error = Schedule::cron(expression, "UTC").unwrap_err().to_string();
+        assert!(error.contains(&format!("write `{advice}`")), "{error}");
+        let corrected = wrong.map_or(advice.to_owned(), |wrong| expression.replace(wrong, advice));
+        assert!(Schedule::cron(&corrected, "UTC").is_ok(), "{corrected}");
+    }
+    assert_eq!(Schedule::cron("0 0 1 */13 *", "UTC").unwrap_err().field(), "month");
+    assert_eq!(Schedule::cron("0 0 25 * * *", "UTC").unwrap_err().field(), "hour");
 }

@@ -2,38 +2,13 @@
 
 use std::time::Duration;
 
-use jiff::{
-    SpanRelativeTo,
-    fmt::friendly::{SpanParser, SpanPrinter},
-};
-use quorumlock::internal::may_mean_months;
+use jiff::fmt::friendly::SpanPrinter;
+use quorumlock::internal::{may_mean_months, parse_duration};
 
 /// Parses a duration such as `30s`, `1.5h` or `1h30m`. Case is ignored, and the default unit is seconds.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
-    parse_lowercase(&text.trim().to_ascii_lowercase())
+    parse_duration(text)
         .ok_or_else(|| "expected a duration such as 500ms, 1.5s, 5m, 1h30m or 1d".into())
-}
-
-fn parse_lowercase(text: &str) -> Option<Duration> {
-    let rest = text.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');
-    let number = text.strip_suffix(rest)?;
-    // jiff would read `1,440m` as 1.44 minutes, and the time of day `02:30:00` as 2.5 hours.
-    if number.is_empty() || rest.contains([',', ':']) {
-        return None;
-    }
-
-    // jiff allows a fraction of an hour, but not of a longer unit.
-    let (rest, factor) = match rest.trim_start() {
-        "" => ("s", 1),
-        "d" | "day" | "days" => ("h", 24),
-        "w" | "week" | "weeks" => ("h", 7 * 24),
-        _ => (rest, 1),
-    };
-
-    // The zero completes `.5`.
-    let span = SpanParser::new().parse_span(format!("0{number}{rest}")).ok()?;
-    let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
-    Duration::try_from(duration).ok()?.checked_mul(factor)
 }
 
 /// Like [`parse`], but rejects zero.

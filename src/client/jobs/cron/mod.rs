@@ -1,29 +1,45 @@
 //! Cron expressions in a time zone.
 
+mod mistakes;
+
 use std::{fmt, time::Duration};
 
 use croner::{
     Cron,
     parser::{CronParser, FixedTimeRule, Year},
 };
-use jiff::{SignedDuration, Timestamp, ZonedDateTime, tz::TimeZone};
+use jiff::{Timestamp, ZonedDateTime, tz::TimeZone};
 
-use crate::types::error_debug::debug_as_display;
+use self::mistakes::{check_steps, syntax_error};
+use crate::types::{
+    duration::{may_mean_months, parse_duration},
+    error_debug::debug_as_display,
+};
 
-/// Each field's name and highest value. Saturday ends the week, so `1/2` does not include Sunday.
-const FIELDS: [(&str, u8); 6] = [
-    ("second", 59),
-    ("minute", 59),
-    ("hour", 23),
-    ("day of month", 31),
-    ("month", 12),
-    ("day of week", 6),
+/// The fields of an expression, of which the first is optional.
+const FIELDS: [Field; 6] = [
+    Field { name: "second", first: 0, last: 59, unit: Some("s") },
+    Field { name: "minute", first: 0, last: 59, unit: Some("m") },
+    Field { name: "hour", first: 0, last: 23, unit: Some("h") },
+    Field { name: "day of month", first: 1, last: 31, unit: Some("d") },
+    Field { name: "month", first: 1, last: 12, unit: None },
+    // Saturday ends the week, so `1/2` does not include Sunday.
+    Field { name: "day of week", first: 0, last: 6, unit: Some("d") },
 ];
 const MAX_LEN: usize = 1024;
 const HOURS_PER_DAY: usize = 24;
 const AMBIGUOUS_DAYS: &str = "the job runs when either the day of month or the day of week \
     matches, but cronie requires both if one contains `*`; put `+` before the day of week to \
     require both, or replace `*` with a range to keep these times";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Field {
+    name: &'static str,
+    first: u64,
+    last: u64,
+    /// The unit of `@every` that equals one step.
+    unit: Option<&'static str>,
+}
 
 /// The error returned by [`Schedule::cron`](crate::Schedule::cron).
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
@@ -101,6 +117,7 @@ impl fmt::Display for ZonedCron {
 impl ZonedCron {
     fn parse(expression: &str, zone: &str) -> Result<Self, ScheduleError> {
         let fields = expression.split_whitespace().collect::<Vec<_>>().join(" ").to_uppercase();
+        check_steps(expression)?;
         let cron = parse(&fields).map_err(|_| syntax_error(expression))?;
         let zone = parse_zone(zone)?;
 
@@ -176,26 +193,21 @@ fn parse_period(text: &str, min: Duration) -> Result<Duration, ScheduleError> {
         return Err(invalid("M is ambiguous; write m for minutes, or use @monthly"));
     }
 
-    let period = text.to_ascii_lowercase().parse::<SignedDuration>().map_err(|_| {
-        invalid("expected hours, minutes, seconds or milliseconds, such as 24h, 1h30m or 500ms")
-    })?;
-    let period = Duration::try_from(period).ok().filter(|period| *period >= min);
-    period.ok_or_else(|| invalid(&format!("it must be at least {min:?}")))
-}
-
-/// Whether the first unit of a duration is `M`, which means months to systemd and minutes to others.
-#[must_use]
-pub fn may_mean_months(duration: &str) -> bool {
-    let mut units = duration.split(|c: char| !c.is_ascii_alphabetic());
-    units.find(|unit| !unit.is_empty()) == Some("M")
+    // Unlike a timeout, a period without a unit could be meant in minutes, as in a crontab.
+    let has_unit = text.contains(char::is_alphabetic);
+    match parse_duration(text) {
+        Some(period) if has_unit && period >= min => Ok(period),
+        Some(_) if has_unit => Err(invalid(&format!("it must be at least {min:?}"))),
+        _ => Err(invalid("expected a duration with a unit, such as 500ms, 90m, 1h30m or 1d")),
+    }
 }
 
 /// Parses a cron expression without a time zone.
 fn parse(expression: &str) -> Result<Cron, String> {
     let mut values = expression.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
     // Pair the values with their fields from the end, because the first field is optional.
-    for (value, (_name, max)) in values.iter_mut().rev().zip(FIELDS.into_iter().rev()) {
-        let items: Vec<_> = value.split(',').map(|item| rewrite_step(item, max)).collect();
+    for (value, field) in values.iter_mut().rev().zip(FIELDS.into_iter().rev()) {
+        let items: Vec<_> = value.split(',').map(|item| rewrite_step(item, field.last)).collect();
         *value = items.join(",");
     }
     let rewritten = values.join(" ");
@@ -212,7 +224,7 @@ fn parse(expression: &str) -> Result<Cron, String> {
 }
 
 /// Rewrites `*/1` as `*`, which leaves a day field unrestricted, and `5/15` as `5-max/15`.
-fn rewrite_step(item: &str, max: u8) -> String {
+fn rewrite_step(item: &str, max: u64) -> String {
     match item.split_once('/') {
         Some(("*" | "?", step)) if step.trim_start_matches('0') == "1" => "*".to_owned(),
         Some((start, step)) if start.ends_with(char::is_alphanumeric) && !start.contains('-') => {
@@ -224,64 +236,6 @@ fn rewrite_step(item: &str, max: u8) -> String {
 
 fn is_shorthand(expression: &str) -> bool {
     expression.trim_start().starts_with('@')
-}
-
-/// Explains why the parser has rejected an expression.
-fn syntax_error(expression: &str) -> ScheduleError {
-    if expression.trim().eq_ignore_ascii_case("@reboot") {
-        let reason = "replicas have no common start; to run a job at start, call once_per before schedule, \
-            or use `quorumlock run --once-per 10m NAME COMMAND; exec quorumlock cron NAME SCHEDULE COMMAND`";
-        return ScheduleError::new("expression", expression, reason);
-    }
-    if let Some(zone) = expression.split_whitespace().find_map(misplaced_zone) {
-        let words = expression.split_whitespace();
-        let fields: Vec<_> = words.filter(|word| misplaced_zone(word).is_none()).collect();
-        let reason = format!(
-            "a time zone goes first, as in `CRON_TZ={zone} {}`, or in the option --tz of the CLI",
-            fields.join(" ")
-        );
-        return ScheduleError::new("expression", expression, &reason);
-    }
-    if is_shorthand(expression) {
-        let reason = "expected @hourly, @daily, @weekly, @monthly, @yearly or @every with a period";
-        return ScheduleError::new("expression", expression, reason);
-    }
-    if let Some(error) = invalid_field(expression) {
-        return error;
-    }
-
-    let reason = "expected five fields (minute, hour, day of month, month, day of week), \
-        optionally after a seconds field";
-    ScheduleError::new("expression", expression, reason)
-}
-
-/// Returns the time zone that a word of an expression names, with or without a prefix such as `TZ=`.
-fn misplaced_zone(word: &str) -> Option<&str> {
-    const AREAS: [&str; 6] = ["Africa", "America", "Asia", "Australia", "Europe", "Pacific"];
-
-    let name = word.rsplit('=').next()?;
-    // A misspelt city counts too.
-    let has_area = name
-        .split_once('/')
-        .is_some_and(|(area, _city)| AREAS.iter().any(|known| known.eq_ignore_ascii_case(area)));
-    (has_area || parse_zone(name).is_ok()).then_some(name)
-}
-
-/// Finds the invalid field by parsing each one alone, because the parser does not report it.
-fn invalid_field(expression: &str) -> Option<ScheduleError> {
-    let values: Vec<&str> = expression.split_whitespace().collect();
-    if !(5..=6).contains(&values.len()) {
-        return None;
-    }
-
-    // From the end, because the first field is optional.
-    for (value, (field, _max)) in values.into_iter().rev().zip(FIELDS.into_iter().rev()) {
-        let among_wildcards = FIELDS.map(|(other, _max)| if other == field { value } else { "*" });
-        if let Err(reason) = parse(&among_wildcards.join(" ")) {
-            return Some(ScheduleError::new(field, value, &reason));
-        }
-    }
-    None
 }
 
 #[cfg(test)]

@@ -158,14 +158,19 @@ impl Kind {
     }
 }
 
+fn is_path(text: &str) -> bool {
+    let extension = text.rsplit_once('.').map_or("", |(_, extension)| extension);
+    text.starts_with(['/', '.', '~']) || matches!(extension, "db" | "sqlite" | "sqlite3")
+}
+
 /// Parses a node's URL into its connection settings.
 ///
 /// Errors never quote the input: in a malformed URL, any part may belong to the password.
 fn parse(text: &str) -> Result<Endpoint, String> {
     let (scheme, rest) = split_scheme(text).ok_or(if text.contains("://") {
         "the URL must start with its scheme; remove any quotes, variable name or command before it"
-    } else if text.starts_with(['/', '.']) {
-        "no scheme; for a Unix socket, write redis+unix:// before its absolute path"
+    } else if is_path(text) {
+        "no scheme; write sqlite:// before the absolute path of an SQLite file, or redis+unix:// before that of a Unix socket"
     } else {
         "no scheme, such as rediss:// (redis:// without TLS)"
     })?;
@@ -593,7 +598,10 @@ mod tests {
     }
 
     #[test]
-    fn bare_path_is_pointed_to_the_scheme_for_sockets() {
+    fn bare_path_is_pointed_to_the_schemes_for_sockets_and_files() {
+        for path in ["/var/lib/app/locks", "locks.db", "data/locks.sqlite3", "~/locks"] {
+            assert!(parse(path).is_err_and(|reason| reason.contains("sqlite://")), "{path}");
+        }
         for path in ["/run/redis.sock", "./redis.sock"] {
             assert!(parse(path).is_err_and(|reason| reason.contains("redis+unix://")), "{path}");
         }

@@ -2,13 +2,14 @@
 
 use std::{error::Error, thread};
 
-use futures::{StreamExt, executor::block_on};
+use futures::{FutureExt, StreamExt, executor::block_on};
+use tokio::time::timeout;
 
 use crate::{
     AcquireError, LeadError, RunError, Schedule,
     conformance::{
         context::{
-            Context, HOUR, TTL, assert_acquirable, assert_contended, assert_waits, connect,
+            Context, HOUR, LIMIT, TTL, assert_acquirable, assert_contended, assert_waits, connect,
             eventually,
         },
         runner::{Case, cases},
@@ -84,6 +85,12 @@ async fn lazy_client_waits_for_its_first_connections(cx: &Context) {
     assert!(lazy().watch_holder("leader").next().await.flatten().is_some());
     assert_eq!(lazy().job("job").await, Ok(None));
     assert_contended(&lazy(), "leader").await;
+
+    // A call that is no longer polled does not block the others.
+    let client = lazy();
+    let mut parked = Box::pin(client.acquire("leader"));
+    assert!(parked.as_mut().now_or_never().is_none());
+    assert!(timeout(LIMIT, client.holder("leader")).await.unwrap().unwrap().is_some());
 }
 
 /// On a thread without a tokio runtime, calls that need one fail instead of panicking. A lock whose

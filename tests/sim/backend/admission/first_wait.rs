@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quorumlock::{
-    ConnectError, Locker, LockerBuilder, NodeState,
+    ConnectError, Locker, LockerBuilder, NodeState, Once,
     sim::{LinkFaults, Persistence, SimCluster},
 };
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::{
     fixture::{connect, connect_with, new_cluster, new_fleet, seeded_cluster, timed},
@@ -66,7 +66,7 @@ async fn cancelled_first_calls_share_one_warning() {
     let cluster = new_cluster(1);
     let locker = Locker::builder().sim(&cluster).connect_lazy().unwrap();
     for _ in 0..10 {
-        tokio::time::timeout(MS(500), locker.try_acquire("r")).await.unwrap_err();
+        timeout(MS(500), locker.try_acquire("r")).await.unwrap_err();
     }
     drop(locker.try_acquire("r").await.unwrap());
     assert_eq!(warnings.messages().len(), 1, "{:?}", warnings.messages());
@@ -253,4 +253,38 @@ async fn connect_awaits_any_node_whose_quarantine_is_about_to_end() {
 
     let late = connect_with(&cluster, Locker::builder()).await;
     assert!(late.nodes().iter().all(|node| node.state == NodeState::Voting), "{late:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_that_is_no_longer_polled_does_not_block_a_lazy_client() {
+    let cluster = new_cluster(3);
+    let locker = Locker::builder().sim(&cluster).connect_lazy().unwrap();
+    let mut parked = Box::pin(locker.acquire("parked"));
+    timeout(SECS(1), &mut parked).await.unwrap_err();
+    assert!(timeout(SECS(10), locker.try_acquire("r")).await.unwrap().is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_a_quarantine_does_not_cost_a_timer_its_next_period() {
+    let period = SECS(60);
+    let run =
+        async |locker: &Locker| locker.once_per("job", period, async |_| Ok::<(), ()>(())).await;
+    // A call that does not directly follow the wait is dated at its own time.
+    for (is_lazy, idle, next) in [
+        (false, SECS(1), Once::Ran(())),
+        (true, SECS(1), Once::Ran(())),
+        (false, SECS(7), Once::AlreadyRan),
+    ] {
+        let cluster = restarted(3, SECS(10)).await;
+        let next_tick = sleep(period);
+        let builder = Locker::builder().sim(&cluster);
+        let locker =
+            if is_lazy { builder.connect_lazy() } else { builder.connect().await }.unwrap();
+        locker.holder("other").await.unwrap();
+        sleep(idle).await;
+        assert_eq!(run(&locker).await, Ok(Once::Ran(())));
+
+        next_tick.await;
+        assert_eq!(run(&connect(&cluster).await).await, Ok(next));
+    }
 }

@@ -264,13 +264,14 @@ fn announced_run_includes_its_jitter() {
 
 #[test]
 fn command_that_exits_cleanly_at_a_signal_is_not_recorded() {
-    support::process::stop_ignoring(Signal::INT);
-    let script = format!("trap 'exit 0' INT; {WORKER}");
+    [Signal::INT, Signal::HUP, Signal::QUIT].into_iter().for_each(support::process::stop_ignoring);
+    let script =
+        "trap 'exit 0' TERM INT HUP QUIT; ulimit -c 0; echo $$ >>pids; while :; do sleep 0.1; done";
     let once: &[&str] = &["run", "--once-per=1h", "job"];
     for args in [once, &[once, &["--single-child"]].concat(), CRON] {
-        for stop in [Signal::TERM, Signal::INT] {
+        for stop in [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT] {
             let fleet = used_fleet(1);
-            let mut held = start(&fleet, args, "", &script);
+            let mut held = start(&fleet, args, "", script);
             held.wait_for_starts(1);
             signal(held.quorumlock.id(), stop);
 
@@ -348,9 +349,18 @@ fn terminated_background_process_fails_a_successful_command() {
     ] {
         let mut held = start(&fleet, &[args, &["--ttl=4s"]].concat(), "", script);
         assert_eq!(held.exit_code(), status, "{args:?}");
-        assert!(held.log().contains("wait for them"), "{}", held.log());
+        let log = held.log();
+        assert!(log.contains("wait for them") && log.contains("setsid"), "{log}");
     }
-    assert_eq!(fleet[0].get("quorumlock:done:job"), None);
+}
+
+#[test]
+fn successful_command_that_abandons_a_process_is_not_repeated() {
+    let fleet = used_fleet(1);
+    let args = ["run", "--once-per=1h", "--ttl=4s", "job"];
+    for (script, status) in [("sleep 60 & exit 3", 3), ("sleep 60 &", 70), ("exit 4", 0)] {
+        assert_eq!(start(&fleet, &args, "", script).exit_code(), status, "{script}");
+    }
 }
 
 #[test]

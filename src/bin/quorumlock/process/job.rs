@@ -138,10 +138,10 @@ impl Job {
         self.drain == Some(Drain::Over)
     }
 
-    /// Returns the SIGTERM or SIGINT that this process has received, if the command has exited with
+    /// Returns the termination signal that this process has received, if the command has exited with
     /// status 0. That status then does not prove that the command has finished its work.
     pub(crate) fn interruption(&self, signals: &mut Signals) -> Option<Signal> {
-        signals.stop().filter(|_| matches!(self.end, Some(End::Exited(0) | End::Abandoned)))
+        signals.ending().filter(|_| matches!(self.end, Some(End::Exited(0) | End::Abandoned)))
     }
 
     /// Returns the message for the outcome [`End::Lost`].

@@ -15,8 +15,6 @@ use tokio::{
 
 pub(super) const TERMINATION_SIGNALS: [Signal; 4] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
-/// The termination signals that ask a command to stop. The others also serve to reload, or to dump its state.
-const STOP_SIGNALS: [Signal; 2] = [Signal::INT, Signal::TERM];
 /// Signals that are forwarded only to the command itself.
 const OTHERS: &[Signal] = &[
     Signal::USR1,
@@ -48,7 +46,6 @@ pub(crate) struct Signals {
     delivery: SignalDelivery<UnixStream, WithRawSiginfo>,
     queue: VecDeque<Received>,
     ending: Option<Signal>,
-    stop: Option<Signal>,
 }
 
 impl Signals {
@@ -60,7 +57,7 @@ impl Signals {
         let handled = forwarded().chain([Signal::CHILD]).map(Signal::as_raw);
         let delivery =
             SignalDelivery::with_pipe(UnixStream::from_std(read)?, write, WithRawSiginfo, handled)?;
-        Ok(Self { delivery, queue: VecDeque::new(), ending: None, stop: None })
+        Ok(Self { delivery, queue: VecDeque::new(), ending: None })
     }
 
     /// Waits for a signal that ends the program while no command is running. Cancel safe.
@@ -90,16 +87,9 @@ impl Signals {
         self.ending
     }
 
-    /// The latest SIGTERM or SIGINT received.
-    pub(super) fn stop(&mut self) -> Option<Signal> {
-        self.collect();
-        self.stop
-    }
-
     /// Discards the termination signals that `receive` has returned, because the command survived them.
     pub(super) fn dismiss_received(&mut self) {
         self.ending = None;
-        self.stop = None;
         for received in mem::take(&mut self.queue) {
             self.enqueue(received);
         }
@@ -109,9 +99,6 @@ impl Signals {
         self.queue.push_back(received);
         if TERMINATION_SIGNALS.contains(&received.signal) {
             self.ending = Some(received.signal);
-        }
-        if STOP_SIGNALS.contains(&received.signal) {
-            self.stop = Some(received.signal);
         }
     }
 

@@ -37,7 +37,7 @@ use crate::{args::Watch, clock, exit::End, output::failure::note};
 /// How often to check for remaining processes during termination.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-const BACKGROUND: &str = "terminating background processes that outlived the command; wait for them, or detach them with setsid";
+const BACKGROUND: &str = "terminating background processes that outlived the command; wait for them, or start them with setsid if they must stay, as helpers such as git's credential cache and ssh's ControlPersist do";
 const SUSPENDED: &str = "the lock is not renewed while suspended; resume with fg or bg, or the command is terminated before the lock expires";
 
 struct Watcher {

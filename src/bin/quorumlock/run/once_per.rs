@@ -28,7 +28,7 @@ use crate::{
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The library's result for one attempt. If the command failed, the error holds its `End`.
-type OnceResult = Result<Once<()>, OnceError<(), End>>;
+type OnceResult = Result<Once<End>, OnceError<End, End>>;
 
 impl Session<'_> {
     /// Runs the command unless it has succeeded in this period. Waits for a concurrent run, because
@@ -153,7 +153,8 @@ impl Session<'_> {
             let end = job.ended(Some(lock), &mut signals).await;
             match job.interruption(&mut signals) {
                 Some(signal) => Err(End::by(signal)),
-                None if end == End::Exited(0) => Ok(()),
+                // As in `cron`, a command that has finished is not repeated for its background processes.
+                None if matches!(end, End::Exited(0) | End::Abandoned) => Ok(end),
                 None => Err(end),
             }
         };
@@ -169,22 +170,21 @@ impl Session<'_> {
     async fn once_outcome(&self, result: OnceResult, period: Duration) -> Result<End, Failure> {
         let Self { locker, task, .. } = self;
         let end = match result {
-            Ok(Once::Ran(())) => End::Exited(0),
             Ok(Once::AlreadyRan) => {
                 let cooldown = locker.completion_ttl(&task.name).await.unwrap_or(None);
                 report_skip(&task.name, period, cooldown.unwrap_or_default());
                 End::Exited(0)
             }
             Ok(Once::Running) => return Err(self.held(Mode::Exclusive).await),
-            Err(OnceError::Body(end)) => end,
+            Ok(Once::Ran(end)) | Err(OnceError::Body(end)) => end,
             Err(OnceError::Acquire(error)) => {
                 return Err(self.not_acquired(&name_the_flag(error), Mode::Exclusive).await);
             }
-            Err(OnceError::NotRemembered { .. }) => {
+            Err(OnceError::NotRemembered { value: end, .. }) => {
                 note(
                     "the command succeeded, but may run again because too few servers stored its completion record",
                 );
-                End::Exited(0)
+                end
             }
             // The loss was detected during the run or by the release.
             Err(_) => End::Lost,

@@ -11,8 +11,8 @@
 //! # Transitions
 //!
 //! - To [open](JobRequest::open): an operator pauses or triggers the job.
-//! - To [closed](JobRequest::close): an operator resumes or removes the job, which closes its pause,
-//!   or a replica takes an open trigger before it starts the run.
+//! - To [closed](JobRequest::close): an operator resumes the job, which closes its pause, or a
+//!   replica takes an open trigger before it starts the run.
 //! - To [withdrawn](JobRequest::withdraw): an operator cancels the trigger or removes the job.
 //!
 //! # Invariants

@@ -8,6 +8,6 @@ mod job_request;
 mod history;
 mod completion;
 mod job_lock;
-mod scheduler;
+pub(super) mod scheduler;
 pub(crate) mod job_control;
 pub(crate) mod once;

@@ -19,10 +19,13 @@ const MIN_PERIOD: Duration = Duration::from_millis(100);
 const MIN_CATCH_UP: Duration = Duration::from_secs(5);
 const FIRST_BACKOFF: Duration = Duration::from_secs(5);
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
+const MAX_LAST_PAUSE: Duration = Duration::from_mins(20);
 /// Limits the total attempts, because a replica that crashes restarts its own count.
 const MAX_REPLICAS: u32 = 16;
 /// Bounds the work of counting skipped occurrences after a long downtime.
 const MAX_COUNTED: usize = 10_000;
+/// Bounds the search for a common time of two schedules.
+const MAX_COMPARED: usize = 1_000;
 
 /// The times at which [`Locker::schedule`](crate::Locker::schedule) runs a job, and its retry policy.
 ///
@@ -136,6 +139,11 @@ impl Schedule {
     /// The backoff after a failure starts at 5 s or a twentieth of the period, whichever is
     /// shorter. It doubles after each failure on that replica, up to 5 minutes. A restarted replica
     /// starts counting again, so [`total_attempts`](Self::total_attempts) also applies.
+    ///
+    /// With three attempts or more, a replica keeps its last one for a longer outage. It pauses,
+    /// without the lock, for a random 50% to 100% of the shortest of these: 20 minutes, a fifth of
+    /// the time until the next occurrence, and the [catch-up window](Self::catch_up). The pause is
+    /// never shorter than the backoff, and a [requested run](crate::Locker::trigger_job) ends it.
     pub fn attempts(mut self, per_replica: u32) -> Self {
         self.attempts = per_replica;
         self
@@ -220,6 +228,37 @@ impl Schedule {
     /// Whether it is not too late for a first attempt of the occurrence.
     pub(crate) fn can_catch_up(&self, occurrence: Occurrence, now: u64) -> bool {
         now.saturating_sub(self.start_of(occurrence)) <= millis(self.catch_up)
+    }
+
+    /// Whether a replica that has just failed, after this many earlier `failures`, pauses before its
+    /// next attempt. That is its last one, and the first retry is always quick.
+    pub(crate) fn pauses_after(&self, failures: u32) -> bool {
+        failures > 0 && failures.saturating_add(2) == self.attempts
+    }
+
+    /// The pause before a replica's last attempt, if the next occurrence is due in `left`. The random
+    /// `percent` spreads jobs that have failed together.
+    pub(crate) fn last_pause(&self, left: Duration, percent: u32) -> Duration {
+        let longest = left.div_f64(5.0).min(MAX_LAST_PAUSE).min(self.catch_up);
+        longest.mul_f64(0.5 + f64::from(percent) / 200.0)
+    }
+
+    /// Whether the schedules have a common time after `now`. Only the next ones are compared.
+    pub(crate) fn coincides_with(&self, other: &Self, now: u64) -> bool {
+        let mut searched_until = now;
+        for _ in 0..MAX_COMPARED {
+            let (Some(own), Some(theirs)) =
+                (self.after(searched_until), other.after(searched_until))
+            else {
+                return false;
+            };
+            if own == theirs {
+                return true;
+            }
+            // No common time precedes the later of the two.
+            searched_until = own.max(theirs).saturating_sub(1);
+        }
+        false
     }
 
     /// How often all replicas together may start one occurrence.

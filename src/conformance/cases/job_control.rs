@@ -20,7 +20,7 @@ pub(super) const CASES: &[Case] = cases![
     triggered_run_shows_in_the_status,
     trigger_starts_only_its_own_job,
     paused_job_resumes_without_catching_up,
-    retired_job_is_removed_with_its_request,
+    retired_job_is_removed_with_its_request_but_stays_paused,
     caller_that_waited_for_a_success_skips,
 ];
 
@@ -108,7 +108,7 @@ async fn paused_job_resumes_without_catching_up(cx: &Context) {
     assert!(timeout(LIMIT, runs.recv()).await.unwrap().unwrap() >= last + 3 * SECOND);
 }
 
-async fn retired_job_is_removed_with_its_request(cx: &Context) {
+async fn retired_job_is_removed_with_its_request_but_stays_paused(cx: &Context) {
     let operator = cx.client().await;
     let schedule = Schedule::every(1_000_000 * HOUR);
     let (mut replica, _) = deploy(cx, schedule.clone()).await;
@@ -120,12 +120,13 @@ async fn retired_job_is_removed_with_its_request(cx: &Context) {
     assert_eq!(operator.cancel_job_trigger("job").await, Ok(true));
     assert_eq!(operator.cancel_job_trigger("job").await, Ok(false));
     assert_eq!(operator.trigger_job("job").await, Ok(true));
+    assert_eq!(operator.pause_job("job").await, Ok(true));
 
     eventually("the removal", async || operator.remove_job("job").await.is_ok()).await;
     assert_eq!(operator.jobs().await, Ok(Vec::new()));
     let _replica = deploy(cx, schedule).await;
     let new = status(&operator, |_| true).await;
-    assert_eq!((new.is_triggered, new.last_run), (false, None));
+    assert_eq!((new.is_paused, new.is_triggered, new.last_run), (true, false, None));
 }
 
 async fn caller_that_waited_for_a_success_skips(cx: &Context) {

@@ -8,7 +8,8 @@
 //! | `legacy` | Present until a client of 0.1.3 or later starts an occurrence |
 //! | `success` | The latest successful occurrence, and the time until which its completion record decides |
 //! | `run`, `error` | Start, duration, outcome and host of the latest run, and its error |
-//! | `retry` | The end of the backoff, and 1 if the replica that failed has no attempts left |
+//! | `retry` | The end of the backoff, and 1 if only another replica can retry then |
+//! | `last_attempt` | The end of a replica's pause before its last attempt; repeated for up to 16 replicas |
 //! | `removed` | Present from a removal until the next occurrence. Without a `schedule`, the job is not listed, except by 0.1.3 |
 //! | `opened`, `closed`, `withdrawn` | When a pause or trigger was requested; when it was resumed or started; when a trigger was cancelled |
 
@@ -61,6 +62,7 @@ impl History {
             "legacy" => self.is_legacy = true,
             "removed" => self.was_removed = true,
             "retry" => self.retry = Some(Retry { due: first?, needs_standby: second? > 0 }),
+            "last_attempt" => self.expect_last_attempt(first?),
             "success" => self.success = Some(Occurrence { at: first?, next: second? }),
             "run" => {
                 let (outcome, host) = rest?.split_once(' ')?;
@@ -106,6 +108,9 @@ impl History {
 
         if let Some(Retry { due, needs_standby }) = self.retry {
             details.append_pair("retry", &format!("{due} {}", u8::from(needs_standby)));
+        }
+        for due in &self.last_attempts {
+            details.append_pair("last_attempt", &due.to_string());
         }
         if let Some(Occurrence { at, next }) = self.success {
             details.append_pair("success", &format!("{at} {next}"));

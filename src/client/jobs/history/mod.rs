@@ -9,7 +9,7 @@ mod format;
 #[cfg(test)]
 mod tests;
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use super::{
     job_status::{JobOutcome, JobRun},
@@ -19,6 +19,7 @@ use crate::types::{options::millis, skew::is_plausible};
 
 /// Bounds the size of the record.
 const MAX_SCHEDULES: usize = 4;
+const MAX_LAST_ATTEMPTS: usize = 16;
 const MAX_ERROR_CHARS: usize = 256;
 /// A schedule is probably not in use if no replica has handled its next occurrence for this long.
 const OVERDUE_AFTER_MS: u64 = 10_000;
@@ -40,6 +41,9 @@ pub(crate) struct History {
     pub(crate) error: Option<String>,
     /// Set until the next holder of the lock has decided on the failed occurrence.
     pub(crate) retry: Option<Retry>,
+    /// When the replicas that pause before their last attempt at `latest` will make it. Only the
+    /// status reads this.
+    last_attempts: BTreeSet<u64>,
     /// Whether the job was removed after `latest`.
     was_removed: bool,
 }
@@ -48,7 +52,8 @@ pub(crate) struct History {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Retry {
     pub(crate) due: u64,
-    /// Whether the replica that failed has used all its attempts, so that only another can retry.
+    /// Whether the replica that failed has used all its attempts or pauses before its last one, so
+    /// that only another can retry.
     pub(crate) needs_standby: bool,
 }
 
@@ -106,6 +111,11 @@ impl History {
 
     pub(crate) fn lists(&self, schedule: &str) -> bool {
         self.schedules.iter().any(|known| known.text == schedule)
+    }
+
+    /// Returns another schedule if it has removed `own` by starting a run.
+    pub(crate) fn displaced_by(&self, own: &str) -> Option<&Deployment> {
+        if self.starts == 0 || self.lists(own) { None } else { self.schedules.first() }
     }
 
     /// Accounts for the previous holder of the lock, which may not have recorded its outcome.
@@ -206,6 +216,31 @@ impl History {
     pub(crate) fn plan_retry(&mut self, schedule: &Schedule, occurrence: Occurrence, retry: Retry) {
         let may_retry = retry.due < occurrence.next && self.starts < schedule.max_starts();
         self.retry = may_retry.then_some(retry);
+        if !may_retry {
+            self.last_attempts.clear();
+        }
+    }
+
+    /// Records that a replica pauses until `due` before its last attempt. Keeps the earliest times.
+    pub(crate) fn expect_last_attempt(&mut self, due: u64) {
+        self.last_attempts.insert(due);
+        if self.last_attempts.len() > MAX_LAST_ATTEMPTS {
+            self.last_attempts.pop_last();
+        }
+    }
+
+    pub(crate) fn withdraw_last_attempt(&mut self, due: u64) {
+        self.last_attempts.remove(&due);
+    }
+
+    /// Returns the next end of a replica's pause, unless its occurrence has succeeded or precedes
+    /// `earliest`. A past time belongs to a replica that has stopped.
+    pub(crate) fn pending_last_attempt(&self, earliest: u64, now: u64) -> Option<u64> {
+        let at = self.latest?;
+        if at < earliest || self.has_succeeded(at) {
+            return None;
+        }
+        self.last_attempts.range(now..).next().copied()
     }
 
     /// Prevents any retry of the latest occurrence, whatever limit a replica has.
@@ -252,14 +287,16 @@ impl History {
     pub(crate) fn skip(&mut self, at: u64) {
         self.latest = Some(at);
         self.starts = 0;
+        self.last_attempts.clear();
         self.was_removed = false;
     }
 
     /// Counts a start of an occurrence of the schedule `own`, and removes the other schedules.
     pub(crate) fn start(&mut self, own: &str, at: u64) {
-        let earlier = if self.latest == Some(at) { self.starts } else { 0 };
-        self.latest = Some(at);
-        self.starts = earlier.saturating_add(1);
+        if self.latest != Some(at) {
+            self.skip(at);
+        }
+        self.starts = self.starts.saturating_add(1);
         self.is_legacy = false;
         self.was_removed = false;
         self.schedules.retain(|known| known.text == own);

@@ -42,13 +42,6 @@ pub enum JobError {
 
 crate::types::error_debug::debug_as_display!(JobError);
 
-/// The result of superseding a job's records.
-struct Removal {
-    existed: bool,
-    /// The update that ended the job's pause, if it had one.
-    resumed: Option<JobRequest>,
-}
-
 impl Locker {
     /// Returns the state of every job that a replica has [scheduled](Self::schedule), sorted by name.
     ///
@@ -140,8 +133,10 @@ impl Locker {
             return Ok(None);
         };
 
-        let retry_at = self.next_retry(name, &history, pause).await;
+        let next_retry = self.next_retry(name, &history, pause).await;
         let now = self.unix_ms(name);
+        let last_attempt = history.pending_last_attempt(pause.unix_ms, now);
+        let retry_at = next_retry.into_iter().chain(last_attempt).min();
         // Replicas may have registered different schedules. Show the latest, preferring those in use.
         let deployment = history.deployment(now);
         let next_occurrence_at = deployment.map(|deployment| deployment.next);
@@ -234,8 +229,8 @@ impl Locker {
     /// If the servers fail meanwhile, it retries for up to the client's wait timeout. **Repeat a
     /// call that fails**, because the job may be paused again.
     ///
-    /// The resumption is stored even if the call returns [`JobError::Unknown`], because the servers
-    /// may have lost the job with its pause.
+    /// This also ends the pause of a [removed](Self::remove_job) job. The resumption is stored even if the
+    /// call returns [`JobError::Unknown`], because the servers may have lost the job with its pause.
     ///
     /// A replica that is cut off for those 3 s can still restore the pause after a data loss,
     /// unless another replica has read the resumption.
@@ -258,7 +253,8 @@ impl Locker {
         if was_paused || self.is_quarantined(name) {
             self.spread_resumption(name, resumed).boxed().await?;
         }
-        known.map(|()| was_paused)
+        // A removed job keeps its pause.
+        if was_paused { Ok(true) } else { known.map(|()| false) }
     }
 
     /// Requests one run of a job, even if it is paused. Returns false if an earlier request is
@@ -337,12 +333,13 @@ impl Locker {
         Ok(stored.is_pending(now) && is_withdrawn)
     }
 
-    /// Removes a retired job: its history, its pause and any requested run. Returns false if there
+    /// Removes a retired job: its history and any requested run. Returns false if there
     /// is no such job. Completion records are kept.
     ///
     /// This acquires the job's lock, so it waits for a run or a backoff for up to the client's wait
-    /// timeout. A replica that still schedules the job registers it as new, and **runs it even if
-    /// it was paused**. Removing a paused job takes 3 s, like [`resume_job`](Self::resume_job).
+    /// timeout. A replica that still schedules the job registers it as new.
+    ///
+    /// A pause stays, so a later job of this name does not run until [`resume_job`](Self::resume_job).
     ///
     /// # Errors
     ///
@@ -369,21 +366,16 @@ impl Locker {
         let removed = self.remove_records(&*guard.lease()).boxed().await;
         guard.release().await.ok();
 
-        let removal = removed.map_err(|error| self.failed_to("remove the job", name, error))?;
-        if let Some(resumed) = removal.resumed {
-            self.spread_resumption(name, resumed).boxed().await?;
-        }
-        Ok(removal.existed)
+        removed.map_err(|error| self.failed_to("remove the job", name, error))
     }
 
-    /// Withdraws a job's trigger, ends its pause and marks its history as removed.
+    /// Withdraws a job's trigger, and marks its history as removed.
     ///
     /// The records are overwritten instead of deleted, because a deleted record could be restored
     /// from a node's outdated copy.
     ///
-    /// Returns whether there was a job or an open request to remove. If the job was paused, also
-    /// returns the update that resumed it, which the caller keeps stored until the replicas have read it.
-    async fn remove_records(&self, lease: &dyn Lease) -> Result<Removal, AcquireError> {
+    /// Returns whether there was a job or a requested run to remove.
+    async fn remove_records(&self, lease: &dyn Lease) -> Result<bool, AcquireError> {
         let name = lease.name();
         // With a maximum age of zero, the reads disregard any earlier loss of data.
         let max_age = Duration::ZERO;
@@ -396,29 +388,25 @@ impl Locker {
         let trigger = JobRequest::parse(trigger);
         let now = self.unix_ms(name);
 
-        let has_request = pause.is_open() || trigger.is_open();
-        if history.is_none() && !has_request {
-            return Ok(Removal { existed: false, resumed: None });
+        if history.is_none() && !trigger.is_open() {
+            return Ok(false);
         }
         // A job that was removed earlier may still have a history, but is not registered.
         let was_registered = History::of_registered_job(history.clone()).is_some();
 
         self.update_trigger(name, trigger.withdraw(now)).await?;
-        // Record a resumption even if the job is not paused. Replicas that still schedule the job
-        // ignore all occurrences before a resumption, and so treat the job as new.
-        // `stamped` raises the revision to at least `now`, to supersede updates that the servers lost.
-        let resumed = pause.close(now).stamped(now);
-        self.write_request(RecordKind::Pause, name, resumed).await?;
+        if !pause.is_open() {
+            // Replicas that still schedule the job ignore all occurrences before a resumption, and so
+            // treat the job as new. `stamped` supersedes the updates that the servers have lost.
+            self.write_request(RecordKind::Pause, name, pause.close(now).stamped(now)).await?;
+        }
 
         let mut history = History::parse(history);
         history.remove(now);
         self.write_history(lease, &mut history).await?;
         tracing::debug!(job = name, "removed the job");
 
-        Ok(Removal {
-            existed: was_registered || has_request,
-            resumed: pause.is_open().then_some(resumed),
-        })
+        Ok(was_registered || trigger.is_open())
     }
 
     /// Fails unless the job is registered, or the servers may just have lost it.

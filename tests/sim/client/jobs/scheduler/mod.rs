@@ -8,6 +8,8 @@ mod removal;
 mod polling;
 mod soak;
 mod jitter;
+mod last_attempts;
+mod rivals;
 mod standbys;
 mod overruns;
 

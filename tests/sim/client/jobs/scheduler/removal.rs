@@ -31,6 +31,7 @@ async fn removed_job_does_not_return_from_an_outdated_node() {
         job.replica(0).await;
         job.until(215).await;
         assert_eq!(job.status().await.last_run, None);
+        assert_eq!(locker.resume_job("job").await, Ok(true));
         assert_eq!(job.starts_by(310).await, [(100, 100), (300, 300)]);
     }
 }
@@ -53,15 +54,17 @@ async fn removal_waits_for_the_run_and_running_replicas_register_a_new_job() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replica_does_not_restore_the_pause_of_a_removed_job() {
+async fn removed_job_stays_paused_on_a_replica_that_still_schedules_it() {
     let job = Job::new(Schedule::every(SECS(100))).await;
     let locker = job.replica(0).await.locker;
     job.until(10).await;
     locker.pause_job("job").await.unwrap();
     job.until(20).await;
     locker.remove_job("job").await.unwrap();
-    (0..3).for_each(|node| job.cluster.delete_key(node, "quorumlock:pause:job"));
-    assert_eq!(job.starts_by(110).await, [(100, 100)]);
+    assert_eq!(job.starts_by(110).await, []);
+    assert!(job.status().await.is_paused);
+    assert_eq!(locker.resume_job("job").await, Ok(true));
+    assert_eq!(job.starts_by(210).await, [(200, 200)]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -77,6 +80,7 @@ async fn removal_needs_only_a_quorum() {
     job.cluster.restart(0);
     job.until(60).await;
     assert_eq!(locker.jobs().await, Ok(Vec::new()));
+    assert_eq!(locker.resume_job("job").await, Ok(true));
     job.replica(0).await;
     assert_eq!(job.starts_by(110).await, [(100, 100)]);
 }

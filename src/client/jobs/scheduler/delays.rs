@@ -1,0 +1,99 @@
+//! Delays two of a replica's attempts without holding the job's lock: the first one by the schedule's
+//! jitter, and the last one by a pause that can outlast an outage of the job's dependencies.
+
+use super::{Progress, Run, Scheduler, Wake, claim::Eligible};
+use crate::{
+    client::jobs::{history::History, schedule::Occurrence},
+    types::{AcquireError, millis},
+};
+
+impl Scheduler<'_> {
+    /// Waits until the occurrence may start. Returns early with a run that an operator requests.
+    pub(super) async fn wait_out_jitter(
+        &mut self,
+        progress: &mut Progress,
+    ) -> Result<Option<Run>, AcquireError> {
+        let at = progress.occurrence.at;
+        let start = self.schedule.start_of(progress.occurrence);
+        if start == at || progress.attempts > 0 || progress.is_done {
+            return Ok(None);
+        }
+
+        // Another replica has started early, and may need this one for a retry.
+        let has_started = |history: &History| history.latest() == Some(at);
+        while self.delay(progress, start, has_started).await? == Wake::ClaimNeeded {
+            if let Some(run) = self.claim(progress.occurrence, Eligible::RequestedRun).await? {
+                return Ok(Some(run));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the end of the pause that follows this replica's failed attempt, if it outlasts the
+    /// backoff. `failures` counts the earlier failed attempts.
+    pub(super) fn plan_last_attempt(&self, occurrence: Occurrence, failures: u32) -> Option<u64> {
+        if !self.schedule.pauses_after(failures) {
+            return None;
+        }
+        let now = self.now();
+        let pause = self.schedule.last_pause(occurrence.left(now), self.locker.random.percent());
+        (pause > occurrence.backoff(failures)).then(|| now.saturating_add(millis(pause)))
+    }
+
+    /// Waits until this replica's last attempt is due, or can no longer start. Returns early with a
+    /// run that an operator requests.
+    pub(super) async fn pause_before_last_attempt(
+        &mut self,
+        progress: &mut Progress,
+    ) -> Result<Option<Run>, AcquireError> {
+        let at = progress.occurrence.at;
+        while self.last_attempt.is_some() {
+            // A claim stores the pending attempt, which a run that has lost its lock could not.
+            if let Some(run) = self.claim(progress.occurrence, Eligible::RequestedRun).await? {
+                return Ok(Some(run));
+            }
+
+            let Some(due) = self.last_attempt else { break };
+            // A success must be remembered at once, because the servers may lose its record.
+            let has_succeeded = |history: &History| history.has_succeeded(at);
+            if self.delay(progress, due, has_succeeded).await? != Wake::ClaimNeeded {
+                break;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Updates this replica's pending last attempt in `history`. It ends unless the replica `keeps_waiting`.
+    pub(super) fn update_last_attempt(&mut self, history: &mut History, keeps_waiting: bool) {
+        let Some(due) = self.last_attempt else { return };
+        if keeps_waiting {
+            history.expect_last_attempt(due);
+        } else {
+            history.withdraw_last_attempt(due);
+            self.last_attempt = None;
+        }
+    }
+
+    /// Waits until the time `end`, until a poll shows that the delay `is_needless`, or until this
+    /// replica needs the job's lock.
+    async fn delay(
+        &self,
+        progress: &mut Progress,
+        end: u64,
+        is_needless: impl Fn(&History) -> bool,
+    ) -> Result<Wake, AcquireError> {
+        // The delay is like an occurrence with which this replica is done.
+        let mut delay = Occurrence { at: progress.occurrence.at, next: end };
+        let wake = tokio::select! {
+            biased;
+            wake = self.wait_for_work(&mut delay) => wake?,
+            () = self.monitor.until(|polled| is_needless(&polled.history)) => return Ok(Wake::Due),
+        };
+        if delay.at != progress.occurrence.at {
+            // The clock was set far back, so the occurrence is not due after all.
+            *progress = Progress { occurrence: delay, attempts: 0, is_done: true };
+            return Ok(Wake::Due);
+        }
+        Ok(wake)
+    }
+}

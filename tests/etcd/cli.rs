@@ -56,7 +56,7 @@ async fn every_subcommand_works_on_etcd() {
     let report = output(&urls, &["doctor"]);
     assert!(report.contains("voting") && !report.contains("APPENDONLY"), "{report}");
     output(&urls, &["run", "--once-per", "1h", "report", "true"]);
-    assert!(output(&urls, &["jobs"]).contains("report"));
+    assert!(output(&urls, &["jobs", "list"]).contains("report"));
     output(&urls, &["jobs", "reset", "report"]);
     assert_eq!(output(&urls, &["jobs"]), "");
 

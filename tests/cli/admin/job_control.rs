@@ -34,8 +34,37 @@ fn request_is_cancelled_and_the_job_removed() {
     assert_eq!(jobs(&fleet, "remove -w 0 job").status.code(), Some(75));
     signal(running.quorumlock.id(), Signal::TERM);
     running.status();
-    assert_eq!(text(&jobs(&fleet, "remove -w 20s job").stdout), "job is removed\n");
+    assert!(jobs(&fleet, "pause job").status.success());
+    let removed = jobs(&fleet, "remove -w 20s job");
+    assert_eq!(text(&removed.stdout), "job is removed\n");
+    assert!(text(&removed.stderr).contains("`quorumlock jobs resume`"), "{removed:?}");
     assert_eq!(text(&jobs(&fleet, "").stdout), "");
+}
+
+#[test]
+fn overview_counts_the_completion_records() {
+    let fleet = used_fleet(1);
+    let _replica = replica(&fleet, &["true"]);
+    for name in ["report:1", "report:2"] {
+        assert!(run(&fleet, &["run", "--once-per=1h", name, "true"]).status.success());
+    }
+
+    let overview = jobs(&fleet, "");
+    let table = text(&overview.stdout);
+    assert!(table.contains("0 0 29 2 *") && table.contains("without a schedule: 2;"), "{table}");
+    assert!(!table.contains("report:"), "{table}");
+    for args in ["list", "--json"] {
+        assert_eq!(text(&jobs(&fleet, args).stdout).matches("report:").count(), 2, "{args}");
+    }
+}
+
+#[test]
+fn verbose_skip_names_the_cooldown() {
+    let fleet = used_fleet(1);
+    let args = ["-v", "run", "--once-per=10h", "job", "true"];
+    let [_ran, skipped] = [(); 2].map(|()| run(&fleet, &args));
+    let why = text(&skipped.stderr);
+    assert!(why.contains("90% of 10h") && why.contains("lasts another 8h 59m"), "{why}");
 }
 
 #[test]

@@ -44,7 +44,7 @@ fn used_cluster() -> (Cluster, String) {
 fn reports_cover_every_shard_and_name_a_dead_one() {
     let (cluster, url) = used_cluster();
     succeed(&url, &["status"]);
-    let jobs = succeed(&url, &["jobs"]);
+    let jobs = succeed(&url, &["jobs", "list"]);
     assert!(NAMES.iter().all(|name| jobs.contains(name)), "{jobs}");
     let report: Value = serde_json::from_slice(&run(&url, &["doctor", "--json"]).stdout).unwrap();
     assert!(

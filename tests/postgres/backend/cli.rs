@@ -42,7 +42,7 @@ async fn subcommands_work_on_postgres() {
     for expected in ["ran\n", ""] {
         assert_eq!(output(&["run", "--once-per", "1h", "report", "echo", "ran"]).await, expected);
     }
-    assert!(output(&["jobs"]).await.contains("report"));
+    assert!(output(&["jobs", "list"]).await.contains("report"));
     output(&["jobs", "reset", "report"]).await;
     assert_eq!(output(&["jobs"]).await, "");
 

@@ -17,34 +17,36 @@ use crate::{
 };
 
 const CONCURRENT_READS: usize = 256;
+/// Separates a scheduled job's name from its time, in the name of a record.
+const OCCURRENCE: &str = "@occurrence:";
 
 pub(super) async fn list(locker: &Locker, as_json: bool) -> Result<End, Failure> {
-    let rows = rows(locker, as_json, |_| true).await?;
+    let rows = rows(locker, as_json).await?;
     if rows.is_empty() && !as_json {
         note("no job has a completion record");
     } else {
-        show_rows(rows, as_json);
+        show(as_json, &rows.into(), "", &["job", "remaining_ms"]);
     }
     Ok(End::Exited(0))
 }
 
-pub(super) fn show_rows(rows: Vec<Value>, as_json: bool) {
-    show(as_json, &rows.into(), "", &["job", "remaining_ms"]);
+/// Counts the records of `once` and `once_per`.
+pub(super) async fn count_unscheduled(locker: &Locker) -> Result<usize, Failure> {
+    let keys = locker.completions().await.map_err(|error| unlisted(&error))?;
+    Ok(keys.iter().filter(|key| !key.contains(OCCURRENCE)).count())
 }
 
-pub(super) async fn rows(
-    locker: &Locker,
-    as_json: bool,
-    is_wanted: fn(&str) -> bool,
-) -> Result<Vec<Value>, Failure> {
-    let failed = |error: AcquireError| failure("list the completion records", &error);
-    let mut keys = locker.completions().await.map_err(failed)?;
-    keys.retain(|key| is_wanted(key));
+fn unlisted(error: &AcquireError) -> Failure {
+    failure("list the completion records", error)
+}
+
+async fn rows(locker: &Locker, as_json: bool) -> Result<Vec<Value>, Failure> {
+    let keys = locker.completions().await.map_err(|error| unlisted(&error))?;
 
     let mut rows = Vec::new();
     for chunk in keys.chunks(CONCURRENT_READS) {
         let reads = chunk.iter().map(|key| locker.completion_ttl(key));
-        let ttls = try_join_all(reads).await.map_err(failed)?;
+        let ttls = try_join_all(reads).await.map_err(|error| unlisted(&error))?;
         for (key, ttl) in chunk.iter().zip(ttls) {
             // The record may have expired since it was listed.
             let Some(ttl) = ttl else { continue };
@@ -66,7 +68,7 @@ pub(super) async fn reset(
     // If the client does not become ready, the next call fails and reports the outage.
     locker.for_lock(key).wait_until_ready().await.ok();
     let deleted = locker.reset_completion(key).await;
-    let lock = key.rsplit_once("@occurrence:").map_or(key, |(job, _time)| job);
+    let lock = key.rsplit_once(OCCURRENCE).map_or(key, |(job, _time)| job);
     let readers = blocking_readers(&locker, lock, &deleted).await;
     locker.shutdown().await;
 

@@ -63,7 +63,7 @@ pub(crate) struct Selection {
 
 /// Show and control jobs
 ///
-/// Without a subcommand, prints the table of "jobs status", and then the completion records of jobs
+/// Without a subcommand, prints the table of "jobs status", and counts the completion records of jobs
 /// that have no schedule. With only --json, prints the records of "jobs list", which omit a job
 /// that has never succeeded. To monitor jobs, use "jobs status --json".
 ///
@@ -127,11 +127,11 @@ pub(crate) enum JobsAction {
         /// Name of the job
         name: String,
     },
-    /// Remove a retired job's history, pause and requested run
+    /// Remove a retired job's history and requested run
     ///
     /// Holds the job's lock, and keeps its completion records. A machine that still schedules the
-    /// job registers it as new, and runs it even if it was paused. Exits with status 1 if NAME is
-    /// not a scheduled job, and 75 if the job is running.
+    /// job registers it as new. A pause stays, so a later job of this name needs "jobs resume".
+    /// Exits with status 1 if NAME is not a scheduled job, and 75 if the job is running.
     Remove {
         /// Name of the job
         name: String,

@@ -60,7 +60,8 @@ pub(crate) struct Run {
     /// between runs. After a success, all machines skip the command until 90% of TIME has passed
     /// since it started. After a failure, the next machine runs it. QUORUMLOCK_TOKEN is not set.
     ///
-    /// After SIGTERM or SIGINT, status 0 does not count as a success, and becomes 128 + N.
+    /// After SIGTERM, SIGINT, SIGHUP or SIGQUIT, status 0 does not count as a success, and becomes
+    /// 128 + N. A command that succeeds but leaves background processes counts, despite status 70.
     ///
     /// If the command is running on another machine, this run waits for it. It takes over if that
     /// run fails, and skips if it succeeds, even after the period has ended. Shortening TIME does
@@ -190,6 +191,9 @@ pub(crate) struct Cron {
     #[arg(long, value_name = "TIME", value_parser = duration::parse, default_value = "0s")]
     pub(crate) jitter: Duration,
     /// Maximum number of attempts per scheduled time on this machine
+    ///
+    /// With 3 or more, the last attempt follows a pause of up to 20 minutes, a fifth of the time to
+    /// the next run, or --catch-up, whichever is shortest.
     #[arg(long, value_name = "NUMBER", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) attempts: u32,
     /// Maximum number of attempts per scheduled time on all machines together; 1 means at most once [default: 16 times --attempts]
@@ -203,7 +207,7 @@ pub(crate) struct Cron {
     /// terminal or systemd's default KillMode.
     ///
     /// Without this option, the signal is forwarded immediately, and quorumlock waits for the command.
-    /// A run whose command has received SIGTERM or SIGINT counts as failed, even with status 0.
+    /// A run whose command has received one of these signals counts as failed, even with status 0.
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) drain: Option<Duration>,
     /// Print the next NUMBER run times in the schedule's time zone, and exit

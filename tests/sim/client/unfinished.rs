@@ -25,7 +25,7 @@ fn block_until_lost(guard: &LockGuard) {
     assert!(guard.is_lost());
 }
 
-/// Runs an hourly job on `locker` until a minute after its first occurrence.
+/// Runs an hourly job on `locker` until all attempts at its first occurrence have ended.
 async fn first_occurrence(
     locker: &Locker,
     job: impl AsyncFnOnce(&FencedGuard, SystemTime) -> Result<(), &'static str> + Clone,
@@ -34,7 +34,7 @@ async fn first_occurrence(
         while locker.job("job").await.unwrap().is_none_or(|job| job.last_run.is_none()) {
             sleep(MINUTE).await;
         }
-        sleep(MINUTE).await;
+        sleep(13 * MINUTE).await;
     };
     tokio::select! {
         result = locker.schedule("job", Schedule::every(HOUR), job) => panic!("{result:?}"),

@@ -75,11 +75,14 @@ async fn each_run_that_another_schedule_takes_causes_one_warning() {
         let _subscriber = logs.capture_warnings();
         let job = Job::new(Schedule::every(SECS(period))).await;
         let rare = job.with(Schedule::every(SECS(2 * period)));
-        tokio::join!(job.replica(0), rare.replica(0));
+        let replicas = [job.replica(0).await, rare.replica(0).await];
 
         // Two of the four times belong to both schedules.
         assert_eq!(job.starts_by(4 * period + 15).await.len(), 4);
         assert_eq!(count_remedies(&logs), 2, "{:?}", logs.messages());
+        for replica in replicas {
+            replica.task.abort();
+        }
     }
 }
 

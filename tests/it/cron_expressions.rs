@@ -268,6 +268,8 @@ fn mistake_is_refused_with_a_spelling_that_works() {
         let corrected = wrong.map_or(advice.to_owned(), |wrong| expression.replace(wrong, advice));
         assert!(Schedule::cron(&corrected, "UTC").is_ok(), "{corrected}");
     }
+    let from_aws = Schedule::cron("0 12 ? * 2 *", "UTC").unwrap_err().to_string();
+    assert!(from_aws.contains("1 is Monday here"), "{from_aws}");
     assert_eq!(Schedule::cron("0 0 1 */13 *", "UTC").unwrap_err().field(), "month");
     assert_eq!(Schedule::cron("0 0 25 * * *", "UTC").unwrap_err().field(), "hour");
 }

@@ -80,7 +80,7 @@ impl RedisNode {
     }
 
     async fn open_shared<'a>(&self, connection: &'a Shared) -> Result<&'a Commands, NodeFailure> {
-        match connection.get_or_init(|| self.key_connection()).await {
+        match connection.get_or_open(self.key_connection()).await {
             Ok((commands, _link)) => Ok(commands),
             Err(failure) => Err(failure.clone()),
         }

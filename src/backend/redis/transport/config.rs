@@ -12,7 +12,7 @@ use crate::{
     runtime::resolver::Resolver,
     types::{
         ConfigError, Credentials, CredentialsCallback, NodeName, Remedy, redacted,
-        urls::split_scheme,
+        urls::{is_path, split_scheme},
     },
 };
 
@@ -156,11 +156,6 @@ impl Kind {
             Self::Cluster => &["node", "shards"],
         }
     }
-}
-
-fn is_path(text: &str) -> bool {
-    let extension = text.rsplit_once('.').map_or("", |(_, extension)| extension);
-    text.starts_with(['/', '.', '~']) || matches!(extension, "db" | "sqlite" | "sqlite3")
 }
 
 /// Parses a node's URL into its connection settings.

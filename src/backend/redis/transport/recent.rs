@@ -4,11 +4,15 @@
 //! runtime, and so may the calls of `block_on`, so they do not share it.
 
 use std::{
-    sync::{Arc, Weak},
+    sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 
-use tokio::{runtime::Handle, sync::OnceCell, task, time::sleep};
+use tokio::{
+    runtime::Handle,
+    task,
+    time::{sleep, timeout},
+};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{commands::Commands, connection::RedisLink};
@@ -19,9 +23,32 @@ use crate::{
 
 /// Short, because only a new connection finds the current master.
 const REUSE_FOR: Duration = Duration::from_secs(1);
+/// Exceeds the usual timeouts of opening a connection.
+const WAIT_FOR_OPENER: Duration = Duration::from_secs(7);
+
+type Opened = Result<(Commands, RedisLink), NodeFailure>;
 
 /// The first user opens the connection, and the others get its result.
-pub(super) type Shared = OnceCell<Result<(Commands, RedisLink), NodeFailure>>;
+#[derive(Default)]
+pub(super) struct Shared {
+    opened: OnceLock<Opened>,
+    opening: tokio::sync::Mutex<()>,
+}
+
+impl Shared {
+    pub(super) async fn get_or_open(&self, open: impl Future<Output = Opened>) -> &Opened {
+        if let Some(opened) = self.opened.get() {
+            return opened;
+        }
+        // The wait is limited, because the first user may no longer be polled.
+        let _turn = timeout(WAIT_FOR_OPENER, self.opening.lock()).await;
+        if let Some(opened) = self.opened.get() {
+            return opened;
+        }
+        let opened = open.await;
+        self.opened.get_or_init(|| opened)
+    }
+}
 
 #[derive(Default)]
 pub(super) struct RecentConnection(Mutex<Option<Recent>>);
@@ -37,7 +64,7 @@ struct Recent {
 impl Recent {
     fn reusable(&self) -> Option<Arc<Shared>> {
         let connection = self.connection.upgrade()?;
-        let has_failed = match connection.get() {
+        let has_failed = match connection.opened.get() {
             Some(Ok((_, link))) => link.task.is_finished(),
             Some(Err(_)) => true,
             None => false,
@@ -72,5 +99,25 @@ impl RecentConnection {
 
     pub(super) fn close(&self) {
         *self.0.lock() = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn opener_that_is_no_longer_polled_does_not_block_the_others() {
+        let shared = Shared::default();
+        let mut parked = Box::pin(shared.get_or_open(pending()));
+        assert!(parked.as_mut().now_or_never().is_none());
+
+        let own = shared.get_or_open(ready(Err(NodeFailure::Overloaded { in_flight: 7 })));
+        let opened = timeout(2 * WAIT_FOR_OPENER, own).await;
+        assert!(matches!(opened, Ok(Err(NodeFailure::Overloaded { in_flight: 7 }))));
     }
 }

@@ -45,7 +45,9 @@ pub(super) fn check_steps(expression: &str) -> Result<(), ScheduleError> {
         };
 
         let advice = match field.unit {
-            Some(unit) => format!("write `@every {step}{unit}` for that interval"),
+            Some(unit) => format!(
+                "write `@every {step}{unit}` for that interval, which ignores the other fields and the time zone"
+            ),
             None => "list the months instead".to_owned(),
         };
         let reason = format!("a step above {size} matches only the first value; {advice}");
@@ -81,7 +83,9 @@ pub(super) fn syntax_error(expression: &str) -> ScheduleError {
     }
     if let Some(fields) = without_year(expression) {
         let reason = format!(
-            "a year is not supported, and a sixth field gives the seconds and comes first; write `{fields}`"
+            "a year is not supported, and a sixth field gives the seconds and comes first; write `{fields}` \
+             as the fields{}",
+            weekday_caveat(&fields)
         );
         return ScheduleError::new("expression", expression, &reason);
     }
@@ -117,6 +121,16 @@ fn without_year(expression: &str) -> Option<String> {
 
     let fields = values.join(" ");
     (is_year && parse(&fields).is_ok()).then_some(fields)
+}
+
+/// The dialects with a year number the days of the week differently.
+fn weekday_caveat(fields: &str) -> &'static str {
+    let day_of_week = fields.rsplit(' ').next().unwrap_or_default();
+    if day_of_week.starts_with(|c: char| c.is_ascii_digit()) {
+        ", but check the day of week: 1 is Monday here, and Sunday in Quartz and AWS"
+    } else {
+        ""
+    }
 }
 
 /// Finds the invalid field by parsing each one alone, because the parser does not report it.

@@ -113,6 +113,11 @@ impl History {
         self.schedules.iter().any(|known| known.text == schedule)
     }
 
+    /// Whether the next occurrence of any schedule is due by `time`.
+    pub(crate) fn expects_occurrence_by(&self, time: u64) -> bool {
+        self.schedules.iter().any(|known| known.next <= time)
+    }
+
     /// Returns another schedule if it has removed `own` by starting a run.
     pub(crate) fn displaced_by(&self, own: &str) -> Option<&Deployment> {
         if self.starts == 0 || self.lists(own) { None } else { self.schedules.first() }
@@ -281,6 +286,13 @@ impl History {
     pub(crate) fn restore_latest(&mut self, known: u64, current: u64) {
         if self.latest < Some(known) && known <= current {
             self.skip(known);
+        }
+    }
+
+    /// Records that the latest occurrence was not skipped, if it is `at`.
+    pub(crate) fn restore_start(&mut self, at: u64) {
+        if self.latest == Some(at) {
+            self.starts = self.starts.max(1);
         }
     }
 

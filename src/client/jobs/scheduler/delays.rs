@@ -54,9 +54,11 @@ impl Scheduler<'_> {
             }
 
             let Some(due) = self.last_attempt else { break };
-            // A success must be remembered at once, because the servers may lose its record.
-            let has_succeeded = |history: &History| history.has_succeeded(at);
-            if self.delay(progress, due, has_succeeded).await? != Wake::ClaimNeeded {
+            // A success must be remembered at once, because the servers may lose its record. A run of
+            // another schedule would end the occurrence, so the last attempt must precede it.
+            let is_needless =
+                |history: &History| history.has_succeeded(at) || history.expects_occurrence_by(due);
+            if self.delay(progress, due, is_needless).await? != Wake::ClaimNeeded {
                 break;
             }
         }

@@ -9,7 +9,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::Scheduler;
 use crate::{
-    client::jobs::{history::History, schedule::Schedule},
+    client::jobs::{
+        history::{Decision, History},
+        schedule::Schedule,
+    },
     runtime::Mutex,
     types::{AcquireError, OptionsError, options::TWO_NAMES},
 };
@@ -96,16 +99,34 @@ impl Scheduler<'_> {
         Err(error.into())
     }
 
-    /// Warns if this replica ignores the occurrence `at` because another schedule has started it, or has
-    /// started a later one first. Of the replicas with this schedule, the first to register it again warns.
-    pub(super) fn warn_if_taken(&self, stored: &History, at: u64, is_completed: bool) {
+    /// Warns if another schedule has started one of this schedule's times since `earliest`, or has ended
+    /// the occurrence `at` by starting a later one. Of the replicas with this schedule, the first to
+    /// register it again warns.
+    pub(super) fn warn_if_taken(
+        &self,
+        stored: &History,
+        at: u64,
+        earliest: u64,
+        is_completed: bool,
+        decision: Decision,
+    ) {
         let Some(other) = stored.displaced_by(&self.schedule.to_string()) else { return };
-        let is_unhandled = !is_completed && self.last_handled < Some(at);
-        let is_passed_over = is_unhandled && stored.latest() > Some(at);
-        if stored.latest() == Some(at) || is_passed_over {
+        let Some(started) = stored.latest() else { return };
+
+        let is_own_time = self.schedule.current(started).at == started;
+        let is_retried_here = started == at && decision == Decision::Start;
+        let is_unfinished = self.last_handled < Some(at) || self.last_attempt.is_some();
+        let taken = if is_own_time && !is_retried_here {
+            started
+        } else if started > at && is_unfinished && !is_completed {
+            at
+        } else {
+            return;
+        };
+        if taken >= earliest {
             tracing::warn!(
                 job = self.name,
-                at_ms = at,
+                at_ms = taken,
                 other = other.text,
                 "a replica with another schedule has taken this run; unless this is a rollout, {TWO_NAMES}"
             );

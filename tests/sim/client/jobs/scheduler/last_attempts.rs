@@ -173,6 +173,26 @@ async fn pausing_replica_remembers_a_success_that_the_servers_lose() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn late_last_attempt_survives_a_data_loss() {
+    let mut job = Job { behaviour: |_| (SECS(20), Err("failed")), ..failing().await };
+    job.schedule = job.schedule.catch_up(SECS(60));
+    job.replica(0).await;
+    job.until(660).await;
+    (0..3).for_each(|node| job.cluster.flush_all(node));
+    assert_eq!(job.starts_by(750).await.len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn last_attempt_precedes_the_run_of_another_schedule() {
+    let job = failing().await;
+    job.replica(0).await;
+    // Its next time is 640 s.
+    job.with(Schedule::every(SECS(640))).replica(0).await;
+    let starts = job.starts_by(639).await;
+    assert!(matches!(starts[..], [(PERIOD, _), (PERIOD, _), (PERIOD, _)]), "{starts:?}");
+}
+
+#[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn daily_jobs_outlast_an_outage_of_ten_minutes_and_spread_their_retries() {
     const TENANTS: usize = 20;

@@ -1,6 +1,6 @@
 //! Two schedules under one name.
 
-use quorumlock::OptionsError;
+use quorumlock::{OptionsError, sim::LinkFaults};
 
 use super::*;
 
@@ -95,5 +95,21 @@ async fn run_that_a_later_time_of_another_schedule_supersedes_causes_a_warning()
     job.replica(0).await;
     job.with(Schedule::every(SECS(150))).replica(0).await;
     assert_eq!(job.starts_by(1_060).await, [(1_050, 1_050)]);
+    assert_eq!(count_remedies(&logs), 1, "{:?}", logs.messages());
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_that_another_schedule_takes_for_longer_than_a_period_causes_a_warning() {
+    let logs = Logs::default();
+    let _subscriber = logs.capture_warnings();
+    let job = Job::new(Schedule::every(SECS(20))).await;
+    job.until(85).await;
+    let rare = Job { behaviour: |_| (SECS(30), Ok(())), ..job.with(Schedule::every(SECS(100))) };
+    rare.replica(0).await;
+    // Its latency lets the rare schedule run the occurrence that both contain.
+    let frequent = job.replica(0).await;
+    (0..3).for_each(|node| frequent.client.set_link(node, LinkFaults::latency(20, 20)));
+
+    assert_eq!(job.starts_by(135).await, [(100, 100), (120, 130)]);
     assert_eq!(count_remedies(&logs), 1, "{:?}", logs.messages());
 }

@@ -8,6 +8,6 @@ mod job_request;
 mod history;
 mod completion;
 mod job_lock;
-pub(super) mod scheduler;
+mod scheduler;
 pub(crate) mod job_control;
 pub(crate) mod once;

@@ -204,7 +204,7 @@ impl Schedule {
         Occurrence { at: at.unwrap_or(0), next: self.after(now).unwrap_or(u64::MAX) }
     }
 
-    fn after(&self, time: u64) -> Option<u64> {
+    pub(crate) fn after(&self, time: u64) -> Option<u64> {
         match &self.times {
             Times::Every(period) => time.checked_add(1)?.checked_next_multiple_of(millis(*period)),
             #[cfg(feature = "cron")]
@@ -243,12 +243,17 @@ impl Schedule {
         longest.mul_f64(0.5 + f64::from(percent) / 200.0)
     }
 
-    /// Whether the schedules have a common time after `now`. Only the next ones are compared.
-    pub(crate) fn coincides_with(&self, other: &Self, now: u64) -> bool {
+    /// Whether this schedule has a time in common with another one, whose [`after`](Self::after) is given.
+    /// Only the next times after `now` are compared.
+    pub(crate) fn coincides_with(
+        &self,
+        other_after: impl Fn(u64) -> Option<u64>,
+        now: u64,
+    ) -> bool {
         let mut searched_until = now;
         for _ in 0..MAX_COMPARED {
             let (Some(own), Some(theirs)) =
-                (self.after(searched_until), other.after(searched_until))
+                (self.after(searched_until), other_after(searched_until))
             else {
                 return false;
             };

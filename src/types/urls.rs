@@ -77,9 +77,8 @@ pub(crate) fn redacted(url: &str) -> String {
     }
 }
 
-/// Whether text without a scheme names a file, and not a host.
-#[must_use]
-pub fn is_path(text: &str) -> bool {
+/// Whether text without a scheme may name a file.
+pub(crate) fn is_path(text: &str) -> bool {
     let extension = text.rsplit_once('.').map_or("", |(_, extension)| extension);
     text.starts_with(['/', '.', '~']) || matches!(extension, "db" | "sqlite" | "sqlite3")
 }

@@ -165,7 +165,7 @@ fn parse(text: &str) -> Result<Endpoint, String> {
     let (scheme, rest) = split_scheme(text).ok_or(if text.contains("://") {
         "the URL must start with its scheme; remove any quotes, variable name or command before it"
     } else if is_path(text) {
-        "no scheme; write sqlite:// before the absolute path of an SQLite file, or redis+unix:// before that of a Unix socket"
+        "no scheme; write sqlite:// before the absolute path of an SQLite file, redis+unix:// before that of a Unix socket, or redis:// before a host name"
     } else {
         "no scheme, such as rediss:// (redis:// without TLS)"
     })?;

@@ -2,8 +2,7 @@
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use quorumlock::internal::{
-    consists_of, has_question_mark_in_password, is_keyword_string, is_path, is_postgres,
-    split_scheme,
+    consists_of, has_question_mark_in_password, is_keyword_string, is_postgres, split_scheme,
 };
 
 /// Splits a list at commas and whitespace, lowercases schemes, and adds `redis://` to bare addresses.
@@ -32,7 +31,7 @@ pub(crate) fn parse(list: &str) -> Vec<String> {
 fn expand(entry: &str) -> Vec<String> {
     let bare = entry.strip_prefix("redis://").filter(|rest| !rest.is_empty()).unwrap_or(entry);
     let addresses = bare.split(is_separator).filter(|address| !address.is_empty());
-    if addresses.clone().all(is_address) && !is_path(entry) {
+    if addresses.clone().all(is_address) {
         addresses.map(|address| format!("redis://{address}")).collect()
     } else {
         vec![entry.to_owned()]
@@ -158,8 +157,7 @@ mod tests {
         for list in ["a, b:1,", "REDIS://a\r\nredis://b:1\n", "redis://a,b:1", " a Redis://b:1"] {
             assert_eq!(parse(list), ["redis://a", "redis://b:1"], "{list}");
         }
-        assert_eq!(parse("locks.db"), ["locks.db"]);
-        assert_eq!(parse("locks.db:6379"), ["redis://locks.db:6379"]);
+        assert_eq!(parse("redis.db"), ["redis://redis.db"]);
         assert_eq!(parse("[::1]:7"), ["redis://[::1]:7"]);
         assert!(parse(" ,\n").is_empty());
         for whole in [

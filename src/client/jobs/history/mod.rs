@@ -113,9 +113,9 @@ impl History {
         self.schedules.iter().any(|known| known.text == schedule)
     }
 
-    /// Whether the next occurrence of any schedule is due by `time`.
-    pub(crate) fn expects_occurrence_by(&self, time: u64) -> bool {
-        self.schedules.iter().any(|known| known.next <= time)
+    /// Returns the next occurrence of any schedule other than `own`.
+    pub(crate) fn next_of_others(&self, own: &str) -> Option<u64> {
+        self.schedules.iter().filter(|known| known.text != own).map(|known| known.next).min()
     }
 
     /// Returns another schedule if it has removed `own` by starting a run.

@@ -7,6 +7,9 @@ use crate::{
     types::{AcquireError, millis},
 };
 
+/// A last attempt starts this many milliseconds before the next occurrence of another schedule.
+const LEAD_MS: u64 = 15_000;
+
 impl Scheduler<'_> {
     /// Waits until the occurrence may start. Returns early with a run that an operator requests.
     pub(super) async fn wait_out_jitter(
@@ -47,18 +50,19 @@ impl Scheduler<'_> {
         progress: &mut Progress,
     ) -> Result<Option<Run>, AcquireError> {
         let at = progress.occurrence.at;
-        while self.last_attempt.is_some() {
+        while self.last_attempt.is_some() && !progress.is_done {
             // A claim stores the pending attempt, which a run that has lost its lock could not.
             if let Some(run) = self.claim(progress.occurrence, Eligible::RequestedRun).await? {
                 return Ok(Some(run));
             }
 
             let Some(due) = self.last_attempt else { break };
-            // A success must be remembered at once, because the servers may lose its record. A run of
-            // another schedule would end the occurrence, so the last attempt must precede it.
-            let is_needless =
-                |history: &History| history.has_succeeded(at) || history.expects_occurrence_by(due);
-            if self.delay(progress, due, is_needless).await? != Wake::ClaimNeeded {
+            // A success must be remembered at once, because the servers may lose its record.
+            let needs_claim = |history: &History| {
+                history.has_succeeded(at) || self.ahead_of_other_schedules(due, history) < due
+            };
+            self.delay(progress, due, needs_claim).await?;
+            if self.now() >= due {
                 break;
             }
         }
@@ -67,13 +71,19 @@ impl Scheduler<'_> {
 
     /// Updates this replica's pending last attempt in `history`. It ends unless the replica `keeps_waiting`.
     pub(super) fn update_last_attempt(&mut self, history: &mut History, keeps_waiting: bool) {
-        let Some(due) = self.last_attempt else { return };
+        let Some(planned) = self.last_attempt.take() else { return };
+        history.withdraw_last_attempt(planned);
         if keeps_waiting {
+            let due = self.ahead_of_other_schedules(planned, history);
             history.expect_last_attempt(due);
-        } else {
-            history.withdraw_last_attempt(due);
-            self.last_attempt = None;
+            self.last_attempt = Some(due);
         }
+    }
+
+    /// Advances an attempt that is `due` after the run of another schedule, which would end the occurrence.
+    fn ahead_of_other_schedules(&self, due: u64, history: &History) -> u64 {
+        let other = history.next_of_others(&self.schedule.to_string());
+        other.map_or(due, |next| due.min(next.saturating_sub(LEAD_MS)))
     }
 
     /// Waits until the time `end`, until a poll shows that the delay `is_needless`, or until this

@@ -288,3 +288,14 @@ async fn wait_for_a_quarantine_does_not_cost_a_timer_its_next_period() {
         assert_eq!(run(&connect(&cluster).await).await, Ok(next));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn idle_time_of_a_lazy_client_does_not_shorten_a_cooldown() {
+    let cluster = restarted(3, SECS(10)).await;
+    let locker = Locker::builder().sim(&cluster).connect_lazy().unwrap();
+    sleep(SECS(9)).await;
+    locker.holder("other").await.unwrap();
+    let ran = locker.once_per("job", SECS(60), async |_| Ok::<(), ()>(())).await;
+    assert_eq!(ran, Ok(Once::Ran(())));
+    assert!(locker.completion_ttl("job").await.unwrap() > Some(SECS(52)));
+}

@@ -138,12 +138,15 @@ async fn pausing_or_removing_the_job_ends_the_attempt() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stop_ends_the_pause_at_once() {
+async fn stop_ends_the_pause_at_once_with_a_warning() {
+    let logs = Logs::default();
+    let _subscriber = logs.capture_warnings();
     let job = failing().await;
     let locker = job.operator().await;
     let run = async |_: &_, at| job.run(at).await;
     locker.schedule_until("job", job.schedule.clone(), job.until(IN_PAUSE), run).await.unwrap();
     assert_eq!(job.cluster.now().as_secs(), IN_PAUSE);
+    assert!(logs.messages().iter().any(|line| line.contains("stopped before the last attempt")));
 }
 
 #[tokio::test(start_paused = true)]
@@ -186,10 +189,10 @@ async fn late_last_attempt_survives_a_data_loss() {
 async fn last_attempt_precedes_the_run_of_another_schedule() {
     let job = failing().await;
     job.replica(0).await;
-    // Its next time is 640 s.
-    job.with(Schedule::every(SECS(640))).replica(0).await;
-    let starts = job.starts_by(639).await;
-    assert!(matches!(starts[..], [(PERIOD, _), (PERIOD, _), (PERIOD, _)]), "{starts:?}");
+    job.until(IN_PAUSE).await;
+    // Its next time is 660 s.
+    job.with(Schedule::every(SECS(3181))).replica(0).await;
+    assert_eq!(job.seconds_of_starts_by(659).await, [600, 606, 645]);
 }
 
 #[tokio::test(start_paused = true)]

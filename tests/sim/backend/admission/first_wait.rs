@@ -299,3 +299,13 @@ async fn idle_time_of_a_lazy_client_does_not_shorten_a_cooldown() {
     assert_eq!(ran, Ok(Once::Ran(())));
     assert!(locker.completion_ttl("job").await.unwrap() > Some(SECS(52)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn call_long_after_the_wait_gets_the_full_cooldown() {
+    let cluster = restarted(3, SECS(10)).await;
+    let locker = Locker::builder().sim(&cluster).connect().await.unwrap();
+    sleep(SECS(7)).await;
+    let ran = locker.once_per("job", SECS(60), async |_| Ok::<(), ()>(())).await;
+    assert_eq!(ran, Ok(Once::Ran(())));
+    assert!(locker.completion_ttl("job").await.unwrap() > Some(SECS(53)));
+}

@@ -144,6 +144,7 @@ impl Schedule {
     /// without the lock, for a random 50% to 100% of the shortest of these: 20 minutes, a fifth of
     /// the time until the next occurrence, and the [catch-up window](Self::catch_up). The pause is
     /// never shorter than the backoff, and a [requested run](crate::Locker::trigger_job) ends it.
+    /// It also ends 15 s before another schedule of the same job is due.
     pub fn attempts(mut self, per_replica: u32) -> Self {
         self.attempts = per_replica;
         self

@@ -80,7 +80,7 @@ impl Scheduler<'_> {
         }
     }
 
-    /// Advances an attempt that is `due` after the run of another schedule, which would end the occurrence.
+    /// Returns `due`, or an earlier time if a run of another schedule would end the occurrence first.
     fn ahead_of_other_schedules(&self, due: u64, history: &History) -> u64 {
         let other = history.next_of_others(&self.schedule.to_string());
         other.map_or(due, |next| due.min(next.saturating_sub(LEAD_MS)))

@@ -9,8 +9,8 @@
 //! is listed in the findings.
 //!
 //! A client that has to wait for a core records that as a stall, which excuses outages. A schedule
-//! with many such stalls is inconclusive and is repeated. A search of at least 1,000 simulated
-//! schedules or 30 minutes fails if a fault or an outcome never occurred.
+//! with many such stalls is inconclusive and is repeated alone. A search of at least 1,000
+//! simulated schedules or 30 minutes fails if a fault or an outcome never occurred.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

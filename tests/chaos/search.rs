@@ -4,7 +4,7 @@ use std::{
     cmp::Reverse,
     collections::BTreeSet,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::Mutex,
+    sync::{Mutex, RwLock},
     thread,
     time::{Duration, Instant},
 };
@@ -43,6 +43,9 @@ const MAX_PANICS: u32 = 3;
 /// How often a schedule runs while its clients are starved of CPU.
 const MAX_ATTEMPTS: u32 = 3;
 const UNREACHED: &str = "  A search proves nothing about states that it does not reach.";
+
+/// Schedules share the machine, unless they were starved of CPU.
+static MACHINE: RwLock<()> = RwLock::new(());
 
 pub(crate) fn run(settings: &Settings, report: &Report<'_>) -> Result<(), String> {
     settings.deployments.iter().try_for_each(|kind| check_fault_names(*kind, settings))?;
@@ -181,9 +184,18 @@ impl Search<'_> {
         }
 
         let schedule = || {
-            (0..MAX_ATTEMPTS).find_map(|_| {
+            let attempt = || {
                 let history = run_schedule(kind, &plan, settings);
                 report.check(&history, Source::Run { repeat: &repeat })
+            };
+            // A panic poisons the lock, which is still held by the error that it then returns.
+            let shared = MACHINE.read();
+            let summary = attempt();
+            drop(shared);
+
+            summary.or_else(|| {
+                let _alone = MACHINE.write();
+                (1..MAX_ATTEMPTS).find_map(|_| attempt())
             })
         };
         match catch_unwind(AssertUnwindSafe(schedule)) {

@@ -77,12 +77,6 @@ pub(crate) fn redacted(url: &str) -> String {
     }
 }
 
-/// Whether text without a scheme may name a file.
-pub(crate) fn is_path(text: &str) -> bool {
-    let extension = text.rsplit_once('.').map_or("", |(_, extension)| extension);
-    text.starts_with(['/', '.', '~']) || matches!(extension, "db" | "sqlite" | "sqlite3")
-}
-
 fn address(rest: &str) -> Option<&str> {
     let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
     // The `@` may be inside `password=...`.

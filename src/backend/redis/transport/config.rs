@@ -12,7 +12,7 @@ use crate::{
     runtime::resolver::Resolver,
     types::{
         ConfigError, Credentials, CredentialsCallback, NodeName, Remedy, redacted,
-        urls::{is_path, split_scheme},
+        urls::split_scheme,
     },
 };
 
@@ -156,6 +156,12 @@ impl Kind {
             Self::Cluster => &["node", "shards"],
         }
     }
+}
+
+/// Whether text without a scheme may name a file.
+fn is_path(text: &str) -> bool {
+    let extension = text.rsplit_once('.').map_or("", |(_, extension)| extension);
+    text.starts_with(['/', '.', '~']) || matches!(extension, "db" | "sqlite" | "sqlite3")
 }
 
 /// Parses a node's URL into its connection settings.

@@ -50,20 +50,20 @@ impl Scheduler<'_> {
         progress: &mut Progress,
     ) -> Result<Option<Run>, AcquireError> {
         let at = progress.occurrence.at;
-        while self.last_attempt.is_some() && !progress.is_done {
+        while self.last_attempt.is_some_and(|due| self.now() < due) {
             // A claim stores the pending attempt, which a run that has lost its lock could not.
             if let Some(run) = self.claim(progress.occurrence, Eligible::RequestedRun).await? {
                 return Ok(Some(run));
             }
 
-            let Some(due) = self.last_attempt else { break };
-            // A success must be remembered at once, because the servers may lose its record.
-            let needs_claim = |history: &History| {
-                history.has_succeeded(at) || self.ahead_of_other_schedules(due, history) < due
-            };
-            self.delay(progress, due, needs_claim).await?;
-            if self.now() >= due {
-                break;
+            if let Some(due) = self.last_attempt {
+                // A success must be remembered at once, because the servers may lose its record.
+                let needs_claim = |history: &History| {
+                    history.has_succeeded(at) || self.ahead_of_other_schedules(due, history) < due
+                };
+                self.delay(progress, due, needs_claim).await?;
+                // The delay ends the occurrence if the clock was set far back.
+                self.last_attempt = (!progress.is_done).then_some(due);
             }
         }
         Ok(None)
@@ -107,5 +107,17 @@ impl Scheduler<'_> {
             return Ok(Wake::Due);
         }
         Ok(wake)
+    }
+}
+
+impl Drop for Scheduler<'_> {
+    fn drop(&mut self) {
+        if self.last_attempt.is_some() {
+            tracing::warn!(
+                job = self.name,
+                at_ms = self.last_handled,
+                "stopped before the last attempt; only a replica with the same schedule can retry the occurrence"
+            );
+        }
     }
 }

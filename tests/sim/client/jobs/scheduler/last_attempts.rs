@@ -139,14 +139,31 @@ async fn pausing_or_removing_the_job_ends_the_attempt() {
 
 #[tokio::test(start_paused = true)]
 async fn stop_ends_the_pause_at_once_with_a_warning() {
-    let logs = Logs::default();
-    let _subscriber = logs.capture_warnings();
+    // The first stop arrives during the backoff, and the last one after the attempt.
+    for (second, warns) in [(609, true), (IN_PAUSE, true), (750, false)] {
+        let logs = Logs::default();
+        let _subscriber = logs.capture_warnings();
+        let job = failing().await;
+        let locker = job.operator().await;
+        let run = async |_: &_, at| job.run(at).await;
+        locker.schedule_until("job", job.schedule.clone(), job.until(second), run).await.unwrap();
+        assert_eq!(job.cluster.now().as_secs(), second);
+        let is_warning = |line: &String| line.contains("stopped before the last attempt");
+        assert_eq!(logs.messages().iter().any(is_warning), warns, "{second}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn clock_that_is_set_back_ends_the_pause() {
+    const DAY_MS: i64 = 86_400_000;
     let job = failing().await;
-    let locker = job.operator().await;
-    let run = async |_: &_, at| job.run(at).await;
-    locker.schedule_until("job", job.schedule.clone(), job.until(IN_PAUSE), run).await.unwrap();
-    assert_eq!(job.cluster.now().as_secs(), IN_PAUSE);
-    assert!(logs.messages().iter().any(|line| line.contains("stopped before the last attempt")));
+    (0..3).for_each(|node| job.cluster.jump_clock(node, DAY_MS));
+    job.replica(0).await;
+    assert_eq!(job.starts_by(IN_PAUSE).await.len(), 2);
+
+    (0..3).for_each(|node| job.cluster.jump_clock(node, -DAY_MS));
+    assert_eq!(job.starts_by(2 * PERIOD - 1).await.len(), 2);
+    assert_eq!(job.starts_by(2 * PERIOD + 2).await.len(), 3);
 }
 
 #[tokio::test(start_paused = true)]

@@ -14,6 +14,8 @@ pub(crate) struct Explanation {
     pub(crate) holder: Option<String>,
     /// Whether the call has ended at its wait timeout.
     pub(crate) has_timed_out: bool,
+    /// Whether a quorum of the nodes has named the same other owner.
+    pub(crate) shows_holder: bool,
 }
 
 /// What the client knows about a failure, beyond the outcome on each node.

@@ -142,7 +142,8 @@ impl Locker {
             // `abandoned` has the owner IDs of this client's failed attempts, which may still hold the
             // lock. Without such attempts or split votes, a refusal proves another holder.
             let abandoned = self.backend.abandoned_owners(name);
-            if abandoned.is_empty() && !self.backend.can_split_votes() {
+            let shows_holder = refusal.nodes().is_some_and(|nodes| nodes.explanation.shows_holder);
+            if abandoned.is_empty() && (shows_holder || !self.backend.can_split_votes()) {
                 return Ok(Tried::Held(None));
             }
 

@@ -208,10 +208,7 @@ impl Footprint {
                 true
             }
             NodeOutcome::Answered(
-                Answer::Missing
-                | Answer::Taken { .. }
-                | Answer::Overtaken { .. }
-                | Answer::Present(_),
+                Answer::Missing | Answer::Taken { .. } | Answer::Rival { .. } | Answer::Present(_),
             ) => self.waits,
             NodeOutcome::Failed(failure) => failure.may_have_run(),
         }

@@ -1,12 +1,14 @@
 //! Breaks a tie between attempts that do not wait for another holder.
 //!
 //! Callers that start together can split the votes, so that none of them has a quorum although the
-//! lock is free. The oldest of them therefore keeps its votes, and requests those that the others
-//! release when they fail.
+//! lock is free. The oldest of them therefore keeps its votes, and queues for those that the others
+//! release when they fail. Without the queue, new callers would take those votes first.
 //!
-//! A refusal shows whether the key's owner started later than the caller. The caller stops at an
-//! earlier owner, at a rival with a quorum, or at the node timeout, so a held lock costs no extra
-//! round trip.
+//! A refusal names the key's owner, and shows whether that *rival* started later than the caller.
+//!
+//! - A rival with a quorum ends the attempt, so a held lock costs no extra round trip.
+//! - An earlier rival may already have failed. A caller with a vote therefore repeats its request
+//!   once before it yields.
 
 use std::time::Duration;
 
@@ -16,7 +18,7 @@ use super::{claim::Claim, decision::decide};
 use crate::{
     backend::redis::safety::{
         IfHeld,
-        tally::{Decision, Tally, quorum},
+        tally::{Decision, PerNode, Tally, quorum},
     },
     runtime::Backoff,
     types::{Answer, LockParams, NodeOutcome},
@@ -25,32 +27,45 @@ use crate::{
 /// The backoff between the rounds of a tie-break.
 const TIE_BREAK: Backoff =
     Backoff { first: Duration::from_millis(2), cap: Duration::from_millis(20) };
+/// The rivals have yielded, and their releases have arrived, within this many round trips.
+const ROUND_TRIPS: u32 = 8;
+/// No round starts after this many node timeouts.
+const MAX_NODE_TIMEOUTS: u32 = 4;
 
-/// Repeats the refused requests until `end`. Returns whether a quorum granted the lock.
-pub(super) async fn break_tie(claim: &mut Claim, params: &LockParams, end: Instant) -> bool {
-    let left = || end.saturating_duration_since(Instant::now());
+/// The owner that a node has named in its refusal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Rival {
+    /// `None` for an owner that the node cannot name, such as another library's.
+    id: Option<u64>,
+    is_later: bool,
+}
+
+/// Repeats the refused requests of an attempt that has `started` one round trip ago. Returns whether a
+/// quorum granted the lock.
+pub(super) async fn break_tie(claim: &mut Claim, params: &LockParams, started: Instant) -> bool {
+    let node_timeout = params.node_timeout;
+    let longest = node_timeout.saturating_mul(MAX_NODE_TIMEOUTS);
+    let limit = started.elapsed().saturating_mul(ROUND_TRIPS).clamp(node_timeout, longest);
+
+    let mut rivals: PerNode<Option<Rival>> = claim.votes.outcomes().map(|_| None).collect();
+    let mut if_held = IfHeld::Refuse;
     let mut round = 0_u32;
-    // For each node, the rival that last had its key. A rival is a caller that started later.
-    // This is kept across rounds, because a single round may not show that a rival has a quorum.
-    let mut rivals = vec![None; claim.votes.len()];
-    loop {
-        note_rivals(&mut rivals, claim.votes.outcomes());
-        // Stop if an earlier caller has a key, a rival has a quorum, or too few nodes are available.
-        if !may_win_tie(claim.votes.outcomes(), &rivals) {
-            break;
-        }
-
+    while may_win_tie(claim.votes.outcomes(), &mut rivals) {
         if round > 0 {
-            sleep(TIE_BREAK.random_delay(round, &claim.quorum().random).min(left())).await;
+            sleep(TIE_BREAK.random_delay(round, &claim.quorum().random)).await;
         }
-        if left().is_zero() {
+        if started.elapsed() >= limit {
             break;
         }
 
+        // A caller that may still yield must not be handed the votes that the oldest one needs.
+        if claim.votes.outcomes().filter_map(rival).all(|rival| rival.is_later) {
+            if_held = IfHeld::BreakTie;
+        }
         tracing::debug!(lock = claim.key().as_str(), round, "retrying to break a tie");
-        let held_by_rivals = claim.votes.indices(|outcome| rival(outcome).is_some());
-        claim.send(held_by_rivals, params, IfHeld::Refuse, None);
-        if decide(claim, left()).await == Decision::Granted {
+        let refused = claim.votes.indices(|outcome| rival(outcome).is_some());
+        claim.send(refused, params, if_held, None);
+        if decide(claim, node_timeout).await == Decision::Granted {
             return true;
         }
         round = round.saturating_add(1);
@@ -58,42 +73,45 @@ pub(super) async fn break_tie(claim: &mut Claim, params: &LockParams, end: Insta
     false
 }
 
-fn rival(outcome: &NodeOutcome) -> Option<u64> {
-    let NodeOutcome::Answered(Answer::Overtaken { rival, .. }) = outcome else { return None };
-    Some(*rival)
-}
-
-/// Keeps each node's latest rival. A round can end at its first refusal, and a repeated request
-/// replaces that refusal, so the outcomes alone may never show a rival's quorum.
-fn note_rivals<'a>(rivals: &mut [Option<u64>], outcomes: impl Iterator<Item = &'a NodeOutcome>) {
-    for (latest, outcome) in rivals.iter_mut().zip(outcomes) {
-        *latest = rival(outcome).or(*latest);
+fn rival(outcome: &NodeOutcome) -> Option<Rival> {
+    match *outcome {
+        NodeOutcome::Answered(Answer::Rival { rival, is_later, .. }) => {
+            Some(Rival { id: Some(rival), is_later })
+        }
+        NodeOutcome::Answered(Answer::Taken { .. } | Answer::Queued { .. }) => {
+            Some(Rival { id: None, is_later: false })
+        }
+        NodeOutcome::Answered(_) | NodeOutcome::Pending | NodeOutcome::Failed(_) => None,
     }
 }
 
-/// Whether only later callers have refused this owner, none of them is known to have a quorum, and
-/// enough nodes are available for one.
+/// Whether a quorum of the refusals names the same owner.
+pub(super) fn shows_holder<'a>(outcomes: impl Iterator<Item = &'a NodeOutcome>) -> bool {
+    has_quorum(&outcomes.map(rival).collect::<PerNode<_>>())
+}
+
+fn has_quorum(rivals: &[Option<Rival>]) -> bool {
+    let ids = || rivals.iter().flatten().filter_map(|rival| rival.id);
+    ids().any(|id| ids().filter(|other| *other == id).count() >= quorum(rivals.len()))
+}
+
+/// Decides after a round whether the caller continues, and updates each node's latest rival.
+///
+/// A round can end at its first refusals, so the outcomes alone may never show a rival's quorum.
 fn may_win_tie<'a>(
     outcomes: impl Iterator<Item = &'a NodeOutcome> + Clone,
-    rivals: &[Option<u64>],
+    rivals: &mut [Option<Rival>],
 ) -> bool {
-    let fleet_size = outcomes.clone().count();
-    for rival in rivals.iter().flatten() {
-        let keys_of_rival = rivals.iter().filter(|other| **other == Some(*rival)).count();
-        if keys_of_rival >= quorum(fleet_size) {
+    let has_vote = outcomes.clone().any(NodeOutcome::is_done);
+    for (latest, outcome) in rivals.iter_mut().zip(outcomes.clone()) {
+        let Some(rival) = rival(outcome) else { continue };
+        let is_first_refusal = latest.replace(rival).is_none();
+        let may_outlast = has_vote && is_first_refusal && rival.id.is_some();
+        if !rival.is_later && !may_outlast {
             return false;
         }
     }
-
-    // A node replies `Overtaken` if its key's owner is known to have started later, and `Taken` otherwise.
-    let has_earlier_owner = outcomes
-        .clone()
-        .any(|outcome| matches!(outcome, NodeOutcome::Answered(Answer::Taken { .. })));
-    if has_earlier_owner {
-        return false;
-    }
-
-    Tally::of(outcomes).waiter_decision() != Some(Decision::NoQuorum)
+    !has_quorum(rivals) && Tally::of(outcomes).waiter_decision() != Some(Decision::NoQuorum)
 }
 
 #[cfg(test)]
@@ -101,32 +119,48 @@ mod tests {
     use super::*;
     use crate::types::NodeFailure;
 
-    #[test]
-    fn only_the_oldest_caller_of_a_split_vote_keeps_its_votes() {
-        // `y` granted, `e` has an earlier owner, a digit is a later owner, `?` failed, `.` is pending.
+    /// `y` granted, `?` failed, `.` is pending, `x` has an unnamed owner, a digit is a later owner, and
+    /// another letter an earlier one.
+    fn outcomes(nodes: &str) -> Vec<NodeOutcome> {
         let outcome = |node: char| match node {
             'y' => NodeOutcome::Answered(Answer::Done),
-            'e' => NodeOutcome::Answered(Answer::Taken { remaining: None }),
+            'x' => NodeOutcome::Answered(Answer::Taken { remaining: None }),
             '?' => NodeOutcome::Failed(NodeFailure::Unresponsive),
             '.' => NodeOutcome::Pending,
-            rival => {
-                NodeOutcome::Answered(Answer::Overtaken { remaining: None, rival: rival.into() })
-            }
+            _ => NodeOutcome::Answered(Answer::Rival {
+                remaining: None,
+                rival: node.into(),
+                is_later: node.is_numeric(),
+            }),
         };
+        nodes.chars().map(outcome).collect()
+    }
+
+    #[test]
+    fn only_the_oldest_caller_of_a_split_vote_keeps_its_votes() {
         // Spaces separate the rounds.
         let may_win = |rounds: &str| {
-            let mut rivals = [None; 5];
-            rounds.split(' ').all(|nodes| {
-                let outcomes: Vec<_> = nodes.chars().map(outcome).collect();
-                note_rivals(&mut rivals, outcomes.iter());
-                may_win_tie(outcomes.iter(), &rivals)
-            })
+            let rounds: Vec<_> = rounds.split(' ').map(outcomes).collect();
+            let mut rivals = vec![None; rounds[0].len()];
+            rounds.iter().all(|round| may_win_tie(round.iter(), &mut rivals))
         };
-        for nodes in ["y12", "y1?", "123", "12.", "y1122", "1.? .2?", "1.? 2.? .1?"] {
+        let continues = ["y12", "y1?", "123", "12.", "y1122", "1.? .2?", "1.? 2.? .1?"];
+        for nodes in continues.into_iter().chain(["ya1", "ya1 y21"]) {
             assert!(may_win(nodes), "{nodes}");
         }
-        for nodes in ["1", "y11", "ye1", "1??", "111..", "1.? .1?", "1.? y1?"] {
+        let yields = ["a12", "yx1", "ya1 ya2", "y12 ya2"];
+        for nodes in ["1", "y11", "yaa", "1??", "111..", "1.? .1?", "1.? y1?"].iter().chain(&yields)
+        {
             assert!(!may_win(nodes), "{nodes}");
+        }
+    }
+
+    #[test]
+    fn only_a_quorum_of_one_named_owner_shows_a_holder() {
+        for (nodes, is_held) in
+            [("a", true), ("11.", true), ("ab.", false), ("xxx", false), ("aa1..", false)]
+        {
+            assert_eq!(shows_holder(outcomes(nodes).iter()), is_held, "{nodes}");
         }
     }
 }

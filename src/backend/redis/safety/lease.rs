@@ -44,6 +44,8 @@ pub(crate) enum IfHeld {
     Poll,
     /// Queue the request for a hand-off.
     Queue,
+    /// Refuse the request, but also queue it. Its caller finds a hand-off by repeating it.
+    BreakTie,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,7 +103,7 @@ impl LeaseState {
         params: &LockParams,
         now: Moment,
     ) -> Option<Request> {
-        let waits = if_held == IfHeld::Queue;
+        let waits = matches!(if_held, IfHeld::Queue | IfHeld::BreakTie);
         let (number, stamp) = self.next_vote(node, waits, params, now)?;
         let operation = Operation::Acquire {
             key: self.key.clone(),
@@ -110,7 +112,7 @@ impl LeaseState {
             idle_ms: self.idle_ms(params),
             // A node only queues requests that have a sequence number.
             number: if waits { number } else { 0 },
-            is_poll: if_held == IfHeld::Poll,
+            is_poll: matches!(if_held, IfHeld::Poll | IfHeld::BreakTie),
         };
         Some(Request { operation, stamp, vote: None })
     }

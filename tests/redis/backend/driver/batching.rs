@@ -124,7 +124,9 @@ impl Side {
 fn describe(outcome: &Outcome) -> String {
     match outcome {
         Ok(Answer::Taken { remaining: Some(_) }) => "taken for a time".to_owned(),
-        Ok(Answer::Overtaken { remaining: Some(_), rival }) => format!("overtaken by {rival}"),
+        Ok(Answer::Rival { remaining: Some(_), rival, is_later }) => {
+            format!("taken by {rival}, later: {is_later}")
+        }
         Ok(Answer::Queued { remaining: Some(_) }) => "Queued for a time".to_owned(),
         Err(NodeFailure::Rejected { message }) => {
             message.split(" script: ").next().unwrap_or_default().trim_end_matches('.').to_owned()

@@ -255,7 +255,8 @@ impl TestOperation {
                     ttl_ms,
                     idle_ms,
                     number,
-                    is_poll: false,
+                    // One owner breaks ties, or polls.
+                    is_poll: owner == owners[0],
                 }
             }
             Self::Extend { key: name, owner, ttl_ms } => {
@@ -316,9 +317,16 @@ impl Comparison<'_> {
                 Ok(Answer::Queued { remaining: Some(simulated) }),
             ) => self.is_same_pttl(ms(*real), ms(*simulated)),
             (
-                Ok(Answer::Overtaken { remaining: Some(real), rival }),
-                Ok(Answer::Overtaken { remaining: Some(simulated), rival: other }),
-            ) => rival == other && self.is_same_pttl(ms(*real), ms(*simulated)),
+                Ok(Answer::Rival { remaining: Some(real), rival, is_later }),
+                Ok(Answer::Rival {
+                    remaining: Some(simulated),
+                    rival: other,
+                    is_later: is_other_later,
+                }),
+            ) => {
+                (rival, is_later) == (other, is_other_later)
+                    && self.is_same_pttl(ms(*real), ms(*simulated))
+            }
             // The real server appends the script and line number.
             (
                 Err(NodeFailure::Rejected { message: real }),
@@ -351,7 +359,7 @@ fn kind(outcome: &Outcome) -> &'static str {
         Ok(Answer::Missing) => "missing",
         Ok(Answer::Taken { remaining: Some(_) }) => "taken for a time",
         Ok(Answer::Taken { remaining: None }) => "taken for good",
-        Ok(Answer::Overtaken { .. }) => "overtaken",
+        Ok(Answer::Rival { .. }) => "taken by a rival",
         Ok(Answer::Counted(_)) => "counted",
         Ok(Answer::Queued { .. }) => "queued",
         Err(NodeFailure::NoScript) => "script unknown",

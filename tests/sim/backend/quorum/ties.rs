@@ -1,5 +1,7 @@
 //! Simultaneous callers that do not wait: exactly one gets a free lock, and a held one is contended.
 
+use std::time::Duration;
+
 use futures::future::join_all;
 use quorumlock::{
     Locker,
@@ -7,8 +9,12 @@ use quorumlock::{
 };
 use tokio::time::{Instant, sleep};
 
-use crate::{fixture::new_cluster, support::timing::MS};
+use crate::{
+    fixture::{connect, new_cluster, process, set_round_trip, succeed, timed},
+    support::timing::MS,
+};
 
+const NODE_TIMEOUT: Duration = Duration::from_millis(200);
 const MAX_LATENCY_MS: u64 = 8;
 
 /// Connects `callers` clients with random latencies, and then stops `down` nodes.
@@ -96,4 +102,121 @@ async fn held_lock_is_reported_as_contended_after_one_round_trip() {
             assert!(started.elapsed() <= MS(2 * MAX_LATENCY_MS + 1));
         }
     }
+}
+
+/// Connects twelve replicas, four beside each of three nodes. The user may lack the `denied` command.
+async fn regions(round_trip_ms: u64, denied: Option<&str>) -> (SimCluster, Vec<Locker>) {
+    let cluster = new_cluster(3);
+    for command in denied.iter() {
+        (0..3).for_each(|node| cluster.deny_command(node, command));
+    }
+    let lockers = join_all((0..12).map(async |replica| {
+        let process = cluster.client();
+        let locker = Locker::builder().sim_client(&process).connect().await.unwrap();
+        for node in 0..3 {
+            let one_way = if node == replica % 3 { 1 } else { round_trip_ms / 2 };
+            process.set_link(node, LinkFaults::latency(one_way, one_way + 2));
+        }
+        locker
+    }))
+    .await;
+    (cluster, lockers)
+}
+
+#[tokio::test(start_paused = true)]
+async fn burst_across_regions_has_one_winner_and_leaves_no_key() {
+    for (round_trip, denied) in
+        [(80, None), (140, None), (80, Some("ZPOPMIN")), (140, Some("ZPOPMIN"))]
+    {
+        let (cluster, lockers) = regions(round_trip, denied).await;
+        for tick in 0..20 {
+            let name = format!("tick{tick}");
+            let work = async |(replica, locker): (u64, &Locker)| {
+                sleep(MS((replica * 7 + tick * 5) % 12 * (tick % 4))).await;
+                let (result, took) = timed(locker.try_acquire(&name)).await;
+                assert!(took <= 5 * NODE_TIMEOUT, "{took:?}");
+                let _guard = result.ok()?;
+                sleep(MS(3 * round_trip)).await;
+                Some(())
+            };
+            let winners = join_all((0..).zip(&lockers).map(work)).await.iter().flatten().count();
+            assert_eq!(winners, 1, "{round_trip} ms, without {denied:?}, tick {tick}");
+
+            sleep(MS(500)).await;
+            let key = format!("quorumlock:lock:{name}");
+            assert!((0..3).all(|node| !cluster.keys(node).contains_key(&key)));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stream_of_tries_skips_only_around_a_run() {
+    const ROUND_TRIP_MS: u64 = 80;
+    let (_cluster, lockers) = regions(ROUND_TRIP_MS, None).await;
+    let calls = join_all((0..300).map(async |call: u64| {
+        sleep(MS(call * 25 + call * 37 % 23)).await;
+        let from = Instant::now();
+        let locker = &lockers[usize::try_from(call * 5 % 12).unwrap()];
+        let has_run = locker.try_run("x", succeed).await.unwrap().is_some();
+        (from, Instant::now(), has_run)
+    }))
+    .await;
+
+    // A run's release reaches the distant nodes after it has returned.
+    let overlaps_a_run = |from: Instant, to: Instant| {
+        let mut runs = calls.iter().filter(|(.., has_run)| *has_run);
+        runs.any(|(began, ended, _)| *began <= to && from <= *ended + MS(ROUND_TRIP_MS))
+    };
+    let needless_skips = calls.iter().filter(|(from, to, _)| !overlaps_a_run(*from, *to)).count();
+    assert_eq!(needless_skips, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn oldest_try_is_handed_a_vote_before_a_new_caller_takes_it() {
+    let cluster = new_cluster(3);
+    let (process, oldest) = process(&cluster).await;
+    let others = join_all((0..8).map(|_| connect(&cluster))).await;
+    set_round_trip(&cluster, &process, 100);
+    // The others never get a quorum, but one of them nearly always has the first node's key.
+    cluster.crash(2);
+    process.set_link(1, LinkFaults::latency(1, 1));
+    sleep(MS(1_000)).await;
+
+    let stream = join_all(others.iter().map(async |locker| {
+        sleep(MS(5)).await;
+        loop {
+            assert!(locker.try_acquire("x").await.is_err());
+        }
+    }));
+    tokio::select! {
+        _ = stream => unreachable!(),
+        result = oldest.try_acquire("x") => drop(result.unwrap()),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn skip_of_a_held_lock_takes_one_round_trip() {
+    let (_cluster, lockers) = replicas(3, 0, 2).await;
+    let _guard = lockers[0].acquire("x").await.unwrap();
+    sleep(MS(100)).await;
+    for _ in 0..20 {
+        let (skipped, took) = timed(lockers[1].try_run("x", succeed)).await;
+        assert!(skipped == Ok(None) && took <= MS(2 * MAX_LATENCY_MS + 1), "{took:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn tie_break_without_queues_keeps_no_reader_out() {
+    let (cluster, lockers) = regions(80, Some("ZPOPMIN")).await;
+    let [writer, reader, other_reader, ..] = &lockers[..] else { unreachable!() };
+    let read = async |locker: &Locker| {
+        sleep(MS(5)).await;
+        locker.acquire_shared("x").await.unwrap()
+    };
+    let (written, _first, _second) =
+        tokio::join!(writer.try_acquire("x"), read(reader), read(other_reader));
+    assert!(written.is_err());
+
+    sleep(MS(300)).await;
+    assert!(connect(&cluster).await.try_acquire_shared("x").await.is_ok());
 }

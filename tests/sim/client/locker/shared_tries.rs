@@ -104,8 +104,7 @@ async fn overlapping_skips_take_at_most_twice_as_long() {
     });
     let skips = join_all(calls).await;
 
-    // A skip takes an attempt and a read.
-    let alone = MS(2 * ROUND_TRIP);
+    let alone = MS(ROUND_TRIP);
     assert_eq!(skips[0], (Ok(None), alone));
     assert!(skips.iter().all(|(result, took)| *result == Ok(None) && *took <= 2 * alone));
 }
@@ -205,7 +204,7 @@ async fn nested_call_and_job_do_not_wait_for_a_plain_try() {
     let _idle = crowd(&locker);
 
     let (result, took) = timed(outer.run(locker.try_run("r", succeed))).await;
-    assert_eq!((result, took), (Ok(Ok(None)), MS(2 * ROUND_TRIP)));
+    assert_eq!((result, took), (Ok(Ok(None)), MS(ROUND_TRIP)));
     let (result, took) = timed(locker.once("r", HOUR, async |_| Ok::<_, Infallible>(()))).await;
     assert!(result == Ok(Once::Running) && took <= MS(3 * ROUND_TRIP), "{took:?}");
 }

@@ -154,7 +154,7 @@ impl<N: Node> Worker<N> {
         }
         if matches!(
             outcome,
-            Ok(Answer::Taken { .. } | Answer::Queued { .. } | Answer::Overtaken { .. })
+            Ok(Answer::Taken { .. } | Answer::Queued { .. } | Answer::Rival { .. })
         ) {
             // With Sentinel or Cluster, inspect the node sooner, so that waiters do not stay queued on a
             // deposed master.

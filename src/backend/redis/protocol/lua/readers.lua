@@ -111,6 +111,18 @@ local function admit_readers(request)
   return writer
 end
 
+-- Whether the owner ID of `value` is smaller, and therefore earlier, than that of `other`. Comparing the strings would
+-- depend on the server's locale.
+local function precedes(value, other)
+  local OWNER_ID_LENGTH = 32
+
+  local at = 1
+  while at < OWNER_ID_LENGTH and string.byte(other, at) == string.byte(value, at) do
+    at = at + 1
+  end
+  return string.byte(value, at) < string.byte(other, at)
+end
+
 -- Lists the request's reader if readers have the key, and no writer waits ahead of it. Returns whether it is listed.
 -- A reader that does not wait has no queue position, so every waiting writer is ahead of it.
 local function join_readers(request, ttl, waits)

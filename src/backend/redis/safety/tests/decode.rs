@@ -17,8 +17,11 @@ fn replies_parse_as_documented() {
     let remaining = Some(Duration::from_millis(250));
     assert_eq!(answer("2 250 x", &ping), Some(Answer::Taken { remaining }));
     assert_eq!(answer("2 -1 x", &ping), Some(Answer::Taken { remaining: None }));
-    assert_eq!(answer("8 250/1f x", &ping), Some(Answer::Overtaken { remaining, rival: 31 }));
-    assert_eq!(answer("8 250/z x", &ping), None);
+    let release = Operation::Release { key: Key::new("k"), owner: OwnerId::of_bits(32) };
+    let rival = |rival, is_later| Some(Answer::Rival { remaining, rival, is_later });
+    assert_eq!(answer("8 250/1f x", &release), rival(31, false));
+    assert_eq!(answer("8 250/1000000000000001f x", &release), rival(31, true));
+    assert_eq!(answer("8 250/z x", &release), None);
     assert_eq!(answer("4 0 x", &ping), None);
     let (key, owner) = (Key::new("k"), OwnerId::random());
     let fenced =

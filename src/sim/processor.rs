@@ -1,12 +1,52 @@
-//! A server of limited speed. Like Redis, it serves one command of each connection in turn.
+//! A server of limited speed.
+//!
+//! Like Redis, it works in *passes*. A pass executes the commands that each connection has sent so far,
+//! and its replies are only written at its end.
+
+use std::{collections::VecDeque, mem, time::Duration};
 
 use tokio::time::Instant;
 
 use super::{
-    wire::{Delivery, Request},
-    world::{Processor, State},
+    wire::{Delivery, Reply, Request},
+    world::State,
 };
 use crate::backend::redis::protocol::Operation;
+
+/// Redis reads up to 16 KiB from a connection in each pass.
+const COMMANDS_PER_TURN: usize = 64;
+
+#[derive(Debug)]
+pub(super) struct Processor {
+    per_argument: Duration,
+    /// The connections that have not finished their turn in this pass.
+    pass: VecDeque<u64>,
+    /// How many commands the first of them may still execute. `None` before its turn.
+    turn: Option<usize>,
+    /// The replies of this pass, with their connection and sequence number.
+    replies: Vec<(u64, u64, Reply)>,
+    /// When the latest command has ended or will end.
+    free_at: Instant,
+    is_busy: bool,
+}
+
+impl Processor {
+    pub(super) fn new(per_argument: Duration) -> Self {
+        Self {
+            per_argument,
+            pass: VecDeque::new(),
+            turn: None,
+            replies: Vec::new(),
+            free_at: Instant::now(),
+            is_busy: false,
+        }
+    }
+
+    /// Returns the buffer for replies during a pass.
+    pub(super) fn held_replies(&mut self) -> Option<&mut Vec<(u64, u64, Reply)>> {
+        (!self.pass.is_empty()).then_some(&mut self.replies)
+    }
+}
 
 /// The approximate number of arguments. A batch is cheaper than single requests.
 fn cost(request: &Request) -> usize {
@@ -35,30 +75,57 @@ impl State {
     }
 
     fn start_command(&mut self, node: usize) {
+        let Some(arguments) = self.next_in_pass(node).or_else(|| self.begin_pass(node)) else {
+            return;
+        };
         let Some(processor) = self.processors.get_mut(&node) else { return };
-        let later = self.connections.range(processor.connection.saturating_add(1)..);
-        let mut connections = later.chain(&self.connections).filter(|(_, open)| open.node == node);
-        let next = connections.find_map(|(id, open)| Some((*id, &open.unread.front()?.1)));
-        let Some((connection, request)) = next else { return };
-
-        let arguments = u32::try_from(cost(request)).unwrap_or(u32::MAX);
-        let took = processor.per_argument.saturating_mul(arguments);
+        let took =
+            processor.per_argument.saturating_mul(u32::try_from(arguments).unwrap_or(u32::MAX));
         let ends = processor.free_at.checked_add(took).unwrap_or(processor.free_at);
-        *processor = Processor { connection, free_at: ends, is_busy: true, ..*processor };
+        processor.free_at = ends;
+        processor.is_busy = true;
         self.schedule(ends, Delivery::Processed { node });
+    }
+
+    /// Returns the cost of the pass's next command, whose connection is then its first.
+    fn next_in_pass(&mut self, node: usize) -> Option<usize> {
+        let processor = self.processors.get_mut(&node)?;
+        loop {
+            if let Some(connection) = self.connections.get(processor.pass.front()?)
+                && *processor.turn.get_or_insert(connection.unread.len().min(COMMANDS_PER_TURN)) > 0
+                && let Some((_, request)) = connection.unread.front()
+            {
+                return Some(cost(request));
+            }
+            processor.pass.pop_front();
+            processor.turn = None;
+        }
+    }
+
+    /// Writes the replies of the previous pass. Returns the cost of the first command, if there is any.
+    fn begin_pass(&mut self, node: usize) -> Option<usize> {
+        for (id, number, reply) in mem::take(&mut self.processors.get_mut(&node)?.replies) {
+            self.reply(id, number, reply);
+        }
+        let ready = self.connection_ids(|open| open.node == node && !open.unread.is_empty());
+        self.processors.get_mut(&node)?.pass = ready.into();
+        self.next_in_pass(node)
     }
 
     /// Executes the command whose time has passed. A frozen server starts it again when it thaws.
     pub(super) fn finish_command(&mut self, node: usize) {
+        let is_frozen = self.is_frozen(node);
         let Some(processor) = self.processors.get_mut(&node) else { return };
         processor.is_busy = false;
-        let id = processor.connection;
-        if self.is_frozen(node) {
+        if is_frozen {
             return;
         }
 
-        let unread = self.connections.get_mut(&id).and_then(|open| open.unread.pop_front());
-        if let Some((number, request)) = unread {
+        processor.turn = processor.turn.map(|left| left.saturating_sub(1));
+        if let Some(&id) = processor.pass.front()
+            && let Some(connection) = self.connections.get_mut(&id)
+            && let Some((number, request)) = connection.unread.pop_front()
+        {
             self.handle_request(id, number, request);
         }
         self.start_command(node);

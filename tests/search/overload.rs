@@ -39,6 +39,10 @@ async fn run(seed: u64) {
     let mut load = Load::new(clients, call, give_up_after).await;
     let mut before = load.offer(rate, 2).await;
 
+    if dice.chance(50) {
+        load.burst(1_500).await;
+    }
+
     let stalled: Vec<_> = nodes.filter(|_| dice.chance(80)).collect();
     for node in &stalled {
         cluster.freeze(*node);

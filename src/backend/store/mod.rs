@@ -13,7 +13,9 @@ mod memory;
 #[cfg(any(feature = "mysql", feature = "sqlite"))]
 mod row;
 #[cfg(any(feature = "mysql", feature = "sqlite"))]
-mod attempts;
+mod demand;
+#[cfg(any(feature = "mysql", feature = "sqlite"))]
+mod private;
 #[cfg(any(feature = "mysql", feature = "sqlite"))]
 mod connections;
 #[cfg(any(feature = "mysql", feature = "sqlite"))]

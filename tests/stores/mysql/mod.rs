@@ -11,6 +11,7 @@ mod errors;
 mod distance;
 mod batches;
 mod handshakes;
+mod overload;
 mod pool_settings;
 #[cfg(feature = "cli")]
 mod admit;

@@ -1,13 +1,13 @@
 //! Classifies MySQL's errors by their effect.
 
-use std::io::ErrorKind;
+use std::{io::ErrorKind, time::Duration};
 
 use sqlx::{Error, mysql::MySqlDatabaseError};
 
 use super::login;
 use crate::backend::{
     certificate_advice::{OLD_VERSION, advise_ca},
-    store::error::StoreError,
+    store::{error::StoreError, private::Congested},
 };
 
 pub(super) const DUPLICATE_KEY: u16 = 1062;
@@ -116,6 +116,12 @@ pub(super) fn of_statement(error: Error) -> StoreError {
 }
 
 pub(super) fn of_connection(error: Error) -> StoreError {
+    if let Error::Io(cause) = &error
+        && cause.get_ref().is_some_and(|cause| cause.is::<Congested>())
+    {
+        return StoreError::throttled(Congested, Duration::ZERO);
+    }
+
     // rustls reports a rejected certificate as invalid data.
     let is_final = matches!(&error, Error::Tls(_) | Error::Configuration(_))
         || matches!(&error, Error::Io(cause) if cause.kind() == ErrorKind::InvalidData);

@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use crate::{
-    backend::store::connections::Connect,
+    backend::store::private::Connect,
     runtime::{Clock, Moment, Mutex},
 };
 

@@ -11,8 +11,11 @@ use tokio::{
 };
 
 use crate::{
-    backend::store::error::{Result, StoreError},
-    runtime::Mutex,
+    backend::store::{
+        demand::Urgency,
+        error::{Result, StoreError},
+    },
+    runtime::{Clock, Mutex},
 };
 
 const GENERAL: usize = 10;
@@ -30,6 +33,11 @@ const BUSY_FROM: usize = 3;
 const RESERVED_WAIT: Duration = Duration::from_millis(500);
 /// Half of the client's timeout. A write that starts later could time out with an unknown outcome.
 const WRITE_WAIT: Duration = Duration::from_millis(1_500);
+
+/// Returns the urgency of a call that starts now, and has the client's usual timeout.
+pub(super) fn ordinary_call() -> Urgency {
+    Urgency::Until(Clock::System.now().plus(WRITE_WAIT))
+}
 
 /// The right to use one connection. The semaphores are never closed, so it is always `Some`.
 type Permit<'a> = Option<SemaphorePermit<'a>>;

@@ -9,7 +9,7 @@ use super::{
     batch::{Members, Replies},
     denials::Denials,
     error,
-    limits::Limits,
+    limits::{self, Limits},
     monitor::Monitor,
     reads,
     role::Role,
@@ -18,7 +18,8 @@ use super::{
     updates::{self, Update},
 };
 use crate::backend::store::{
-    connections::{Checkout, Connections, Urgency},
+    connections::{Checkout, Connections},
+    demand::Urgency,
     entry::Stored,
     error::{Result, StoreError},
 };
@@ -49,9 +50,10 @@ impl Server {
         self: Arc<Self>,
         members: Arc<Members<String>>,
     ) -> Result<Replies<Option<Stored>>> {
+        let urgency = limits::ordinary_call();
         let _permit = self.limits.read().await;
         let keys = members.close();
-        self.run(keys, |connection, _, _, keys| {
+        self.run_with_urgency(urgency, keys, |connection, _, _, keys| {
             Box::pin(async { reads::get(connection, keys).await.map(Ok) })
         })
         .await
@@ -71,7 +73,7 @@ impl Server {
         .await
     }
 
-    /// Like [`run_with_urgency`](Self::run_with_urgency), for an ordinary call.
+    /// Like [`run_with_urgency`](Self::run_with_urgency), for a call with a long timeout.
     pub(super) fn run<C: Send + Sync, T>(
         &self,
         context: C,

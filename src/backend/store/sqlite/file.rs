@@ -19,7 +19,8 @@ use tokio::{sync::MutexGuard, time::sleep};
 use super::error::{Cause, has, is_moved};
 use crate::{
     backend::store::{
-        connections::{Checkout, Connections, Urgency},
+        connections::{Checkout, Connections},
+        demand::Urgency,
         pool::{Borrowed, SharedPool},
     },
     runtime::{Clock, Moment, Mutex, lookup_timer::LookupTimer},

@@ -214,3 +214,36 @@ async fn timeouts_in_the_local_queue_send_no_request() {
     let (_, calls) = tokio::join!(join_all([SECS(5); 4].map(wait)), crowd);
     assert!(calls < 50, "{calls}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn own_release_wakes_a_waiter_at_once() {
+    const ROUND_TRIP: Duration = Duration::from_millis(2);
+    let [locker] = Model::default().slower_by(ROUND_TRIP).clients().await;
+    for hold_ms in [1_000, 1_060, 1_120] {
+        let guard = locker.acquire("x").await.unwrap();
+        let release = async {
+            sleep(MS(hold_ms)).await;
+            guard.release().await.unwrap();
+            Instant::now()
+        };
+        let (released, next) = tokio::join!(release, locker.acquire("x"));
+        assert!(released.elapsed() <= 5 * ROUND_TRIP, "{:?}", released.elapsed());
+        next.unwrap().release().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn listing_takes_two_calls_and_omits_a_dropped_guard() {
+    let model = Model::default();
+    let [locker] = model.slower_by(MS(2)).clients().await;
+    let names: Vec<_> = (0..100).map(|number| format!("x{number}")).collect();
+    let mut guards =
+        join_all(names.iter().map(async |name| locker.acquire(name).await.unwrap())).await;
+
+    let before = model.state().calls;
+    assert_eq!(locker.holders().await.unwrap().len(), 100);
+    assert_eq!(model.state().calls - before, 2);
+
+    guards.truncate(10);
+    assert_eq!(locker.holders_with_prefix("x").await.unwrap().len(), 10);
+}

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     backend::{
-        interface::{Occupancy, RecordKind},
+        interface::{HoldersByName, Occupancy, RecordKind},
         store::{Entry, Health, Profile, StoreError, Stored},
     },
     types::{Answer, Diagnosis, Holder, NodeFailure, Outcome, REVOKED, holder::age_of, millis},
@@ -53,7 +53,12 @@ impl Session {
             Ok((holders, Some(Queue::read(&store, &queue_key).await?.ids().count())))
         });
 
-        let (mut holders, waiters) = read.await?;
+        let (holders, waiters) = read.await?;
+        Ok(self.with_details(holders, waiters))
+    }
+
+    /// Adds each holder's age and the number of waiters, and sorts the holders by age.
+    fn with_details(&self, mut holders: Vec<Holder>, waiters: Option<usize>) -> Vec<Holder> {
         for holder in &mut holders {
             let owner = holder::parse(&holder.owner).map(|(_, owner)| owner);
             holder.requested_ago = owner.and_then(|owner| age_of(owner, self.now_ms()));
@@ -61,7 +66,29 @@ impl Session {
         }
         // An owner ID begins with its time, so the oldest reader comes first.
         holders.sort_by_key(|holder| holder::parse(&holder.owner).map(|(_, owner)| owner));
-        Ok(holders)
+        holders
+    }
+
+    /// Lists the locks and their queues, with one call each.
+    pub(super) async fn holders_with_prefix(
+        &self,
+        prefix: &str,
+    ) -> Result<HoldersByName, NodeFailure> {
+        let start = self.keys.of(RecordKind::Lock, prefix);
+        self.claims.after_releases_from(&start, |key| key.starts_with(&start)).await;
+        let locks = self.entries(RecordKind::Lock, prefix, SCAN_TIMEOUT).await?;
+
+        let start = self.keys.queue(prefix);
+        let store = self.calls.timed(SCAN_TIMEOUT);
+        let queues = self.run(Class::Acquire, |_| async move { store.list(&start).await }).await?;
+        let mut queues = BTreeMap::from_iter(queues);
+
+        let mut listed = Vec::new();
+        for (name, lock) in locks {
+            let queue = queues.remove(&self.keys.queue(&name)).map_or_default(Queue::parse);
+            listed.push((name, self.with_details(holders_of(&lock), Some(queue.ids().count()))));
+        }
+        Ok(listed)
     }
 
     pub(super) async fn holders(

@@ -12,8 +12,8 @@ use super::{
 use crate::{
     backend::{
         interface::{
-            Administration, Change, Grant, INSPECT_ONLY, JobRecords, Locks, Occupancy, Pending,
-            PolledLock, READ_ONLY, RecordKind, States, Unanswered,
+            Administration, Change, Grant, HoldersByName, INSPECT_ONLY, JobRecords, Locks,
+            Occupancy, Pending, PolledLock, READ_ONLY, RecordKind, States, Unanswered,
         },
         leased::health::wait_for_member,
         limits::headroom::Headroom,
@@ -197,6 +197,10 @@ impl Administration for GenericBackend {
 
     fn list<'a>(&'a self, kind: RecordKind, prefix: &'a str) -> Pending<'a, BTreeSet<String>> {
         self.request(self.0.list(kind, prefix))
+    }
+
+    fn holders_with_prefix<'a>(&'a self, prefix: &'a str) -> Pending<'a, HoldersByName> {
+        self.request(self.0.holders_with_prefix(prefix))
     }
 
     fn check_force_release(&self, _: &str, holder: &Holder) -> Result<(), OptionsError> {

@@ -4,6 +4,7 @@
 
 use std::{
     collections::BTreeMap,
+    future::pending,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -81,6 +82,8 @@ pub(super) struct Tracked {
     has_ended: AtomicBool,
     /// Notified when a release starts to wait for the earlier operations.
     pub(super) releasing: Notify,
+    /// Cancelled once the claim is released, which wakes this client's waiters.
+    released: CancellationToken,
 }
 
 #[derive(Clone)]
@@ -142,6 +145,7 @@ impl Claims {
             release: Mutex::new(release),
             has_ended: AtomicBool::new(false),
             releasing: Notify::new(),
+            released: CancellationToken::new(),
         });
         self.open.lock().insert(tracked.owner, Arc::downgrade(&tracked));
         ClaimGuard(tracked)
@@ -153,15 +157,30 @@ impl Claims {
         open.iter().filter_map(Weak::upgrade).for_each(|tracked| tracked.abandon());
     }
 
+    /// Resolves when `owner` has released its lock, and never unless that is a claim of this client.
+    pub(super) async fn released(&self, owner: Option<OwnerId>) {
+        let tracked = owner.and_then(|owner| self.open.lock().get(&owner).cloned());
+        match tracked.and_then(|tracked| tracked.upgrade()).map(|tracked| tracked.released.clone())
+        {
+            Some(released) => released.cancelled().await,
+            None => pending().await,
+        }
+    }
+
     /// Waits for this client's releases of a lock, so that a dropped guard does not refuse the next call.
     pub(super) async fn after_releases(&self, key: &str) {
+        self.after_releases_from(key, |other| other == key).await;
+    }
+
+    /// Like [`after_releases`](Self::after_releases), for the keys from `first` on that are `in_range`.
+    pub(super) async fn after_releases_from(&self, first: &str, in_range: impl Fn(&str) -> bool) {
         if self.first_tries.lock().is_empty() {
             return;
         }
 
-        let bound = |bits: u128| (key.to_owned(), OwnerId::of_bits(bits));
         let unfinished: Vec<Unfinished> = (self.first_tries.lock())
-            .range(bound(0)..=bound(u128::MAX))
+            .range((first.to_owned(), OwnerId::of_bits(0))..)
+            .take_while(|((key, _), _)| in_range(key))
             .map(|(_, unfinished)| unfinished.clone())
             .collect();
         join_all(unfinished.into_iter().map(Unfinished::complete)).await;
@@ -236,7 +255,7 @@ impl Tracked {
                 .undo
                 .clone()
                 .and_then(|undo| undo.into_entry(store.calls.clock.now()));
-            claim.release(&store, undo.as_ref()).await
+            claim.release(&store, undo.as_ref()).await.inspect(|_| self.released.cancel())
         };
         calls.run(class, Duration::MAX, release).await
     }

@@ -118,7 +118,7 @@ impl Pacing {
     }
 }
 
-/// Waits until the store signals a change to the lock or the queue that `refusal` found.
+/// Waits until this client releases the lock that `refusal` found, or the store signals a change to it or its queue.
 async fn wait_for_change(session: &Session, name: &str, claim: &ClaimGuard, refusal: &Refusal) {
     let calls = &session.calls;
     // The queue is watched only while the lock is free but reserved for an earlier waiter,
@@ -134,6 +134,7 @@ async fn wait_for_change(session: &Session, name: &str, claim: &ClaimGuard, refu
 
     tokio::select! {
         biased;
+        () = session.claims.released(refusal.owner) => {}
         () = calls.changed(&claim.0.key, refusal.lock.map(|lock| lock.version)) => {}
         () = queue_changed => {}
     }

@@ -75,7 +75,7 @@ impl Queue {
         Ok(store.get(key).await?.map_or_default(Self::parse))
     }
 
-    fn parse(stored: Stored) -> Self {
+    pub(super) fn parse(stored: Stored) -> Self {
         let version = Some(stored.version);
         let age = LINGER.saturating_sub(stored.remaining());
         let ids = if stored.remaining().is_zero() { String::new() } else { stored.entry.data };

@@ -79,7 +79,9 @@ pub(super) fn decide(lock: &Stored, age: Duration, ahead: usize) -> Turn {
 /// for that long.
 pub(super) fn poll_interval(ahead: usize, unchanged: Duration, waiters: usize) -> Duration {
     let longest = POLL_SHARE.saturating_mul(count(waiters)).clamp(MAX_POLL, SLOWEST_POLL);
-    let step = unchanged.div_f64(4.0).max(MIN_POLL);
+    // Only the first waiter's interval delays a hand-over.
+    let share = if ahead == 0 { 0.125 } else { 0.25 };
+    let step = unchanged.mul_f64(share).max(MIN_POLL);
     step.saturating_mul(count(ahead).saturating_add(1)).min(longest)
 }
 
@@ -136,6 +138,7 @@ mod tests {
     #[test]
     fn polling_slows_down_but_stays_within_a_turn() {
         assert_eq!(poll_interval(0, MS(0), 1), MS(2));
+        assert_eq!(poll_interval(0, MS(400), 1), MS(50));
         assert_eq!(poll_interval(2, MS(40), 1), MS(30));
         assert_eq!(poll_interval(0, MS(9_000), 1), MS(250));
         assert!(poll_interval(99, MS(9_000), 9_000) < TURN);

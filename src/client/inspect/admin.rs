@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    backend::interface::{Pending, RecordKind},
+    backend::interface::{HoldersByName, Pending, RecordKind},
     client::locker::{Locker, check_runtime},
     types::{
         AcquireError, Diagnosis, FailedAttempt, Holder, NodeReports, RecordCopying, check_name,
@@ -119,9 +119,9 @@ impl Locker {
             check_name(prefix)?;
         }
         self.wait_for_startup().await?;
-        let mut names = Vec::from_iter(self.backend.list(RecordKind::Lock, prefix).await?);
-        names.retain(|name| check_name(name).is_ok());
-        self.holders_of(names).await
+        let mut locks = self.backend.holders_with_prefix(prefix).await?;
+        locks.retain(|(name, _)| check_name(name).is_ok());
+        Ok(one_item_per_holder(locks))
     }
 
     /// Like [`holders`](Self::holders), but only for these locks, in the given order. Needs no `+scan` permission.
@@ -154,12 +154,7 @@ impl Locker {
         names.iter().try_for_each(|name| check_name(name))?;
         self.wait_for_startup().await?;
         let holders = self.backend.holders(&names).await?;
-
-        let mut held = Vec::new();
-        for (name, holders) in names.iter().zip(holders) {
-            held.extend(holders.into_iter().map(|holder| (name.clone(), holder)));
-        }
-        Ok(held)
+        Ok(one_item_per_holder(names.into_iter().zip(holders).collect()))
     }
 
     /// Deletes a lock if it still belongs to the acquisition that `holder` describes. If that is a
@@ -405,4 +400,12 @@ impl Locker {
         check_runtime()?;
         self.backend.closed().map_or(Ok(()), Err)
     }
+}
+
+fn one_item_per_holder(locks: HoldersByName) -> Vec<(String, Holder)> {
+    let mut held = Vec::new();
+    for (name, holders) in locks {
+        held.extend(holders.into_iter().map(|holder| (name.clone(), holder)));
+    }
+    held
 }

@@ -33,6 +33,8 @@ pub(crate) enum Cause {
     Quarantine,
     /// The nodes are unavailable, and no option of the client would help.
     Outage,
+    /// A node has not replied on a connection that was idle while the process was frozen.
+    IdleConnection,
     /// The lock has reached this `max_hold` before its TTL.
     MaxHold(Duration),
 }
@@ -49,9 +51,11 @@ impl Explanation {
             Cause::SeveralHolders => {
                 "; if a holder is stuck, find it with holders, end it with revoke, and set max_hold; to wait longer, raise wait_timeout"
             }
-            Cause::Unknown | Cause::Quarantine | Cause::Outage | Cause::MaxHold(_) => {
-                "; to wait longer, raise wait_timeout"
-            }
+            Cause::Unknown
+            | Cause::Quarantine
+            | Cause::Outage
+            | Cause::IdleConnection
+            | Cause::MaxHold(_) => "; to wait longer, raise wait_timeout",
         }
     }
 
@@ -60,6 +64,8 @@ impl Explanation {
         if self.cause == Cause::Quarantine {
             let raise = if self.has_timed_out { "raise wait_timeout, or " } else { "" };
             format!("; {raise}{}", Remedy::AwaitQuarantine)
+        } else if self.cause == Cause::IdleConnection {
+            "; the connection was idle for a long time, and a retry will use a new one".to_owned()
         } else if has_slow_node && self.cause != Cause::Outage {
             "; if a node is slow rather than down, raise node_timeout".to_owned()
         } else {

@@ -148,6 +148,7 @@ mod recorder {
             self.outcome = Some(match result {
                 Ok(_) => "granted",
                 Err(AcquireError::Contended(_)) => "held",
+                Err(error) if error.is_overloaded() => "overloaded",
                 Err(AcquireError::NoQuorum(_)) => "no_quorum",
                 Err(_) => "failed",
             });

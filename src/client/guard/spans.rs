@@ -62,6 +62,7 @@ impl AcquireSpan {
         self.outcome = match result {
             Ok(_) => "granted",
             Err(AcquireError::Contended(_)) => "held",
+            Err(error) if error.is_overloaded() => "overloaded",
             Err(AcquireError::NoQuorum(_)) => "no_quorum",
             Err(_) => "failed",
         };

@@ -78,11 +78,71 @@ async fn waiters_of_many_clients_cost_no_held_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn simultaneous_bursts_of_many_clients_cost_no_held_lock() {
-    let (_cluster, clients) = slow_cluster(1, 30).await;
+    let (_cluster, clients) = slow_cluster(1, 60).await;
     let mut load = Load::new(clients, Call::Run, HOUR).await;
-    let outcomes = load.burst(1_500).await;
+    let outcomes = load.burst(1_200).await;
     assert!(outcomes.errors.is_empty(), "{:?}", outcomes.errors);
     assert_eq!(load.lost_locks(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn burst_of_one_client_per_call_of_capacity_costs_no_held_lock() {
+    let (_cluster, clients) = slow_cluster(1, CAPACITY as usize).await;
+    let mut load = Load::new(clients, Call::Run, SECS(12)).await;
+    load.burst(800).await;
+    assert_eq!(load.lost_locks(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_connection_to_a_stalled_node_is_inspected_before_its_releases() {
+    let cluster = new_cluster(1);
+    let locker = connect(&cluster).await;
+    let held = locker.acquire("held").await.unwrap();
+    let guards =
+        join_all((0..200).map(async |n| locker.acquire(&format!("r{n}")).await.unwrap())).await;
+
+    // Unbatched, these releases take 20 s.
+    cluster.freeze(0);
+    cluster.limit_speed(0, MS(10));
+    drop(guards);
+    sleep(MS(2_500)).await;
+    cluster.thaw(0);
+    sleep(SECS(15)).await;
+    assert!(!held.is_lost());
+}
+
+/// Returns the percentage of the readings in the next `seconds` in which a client was not ready.
+async fn unready_percent(clients: &[Locker], seconds: usize) -> usize {
+    let mut unready = 0;
+    for _ in 0..seconds * 100 {
+        sleep(MS(10)).await;
+        unready += clients.iter().filter(|client| !client.is_ready()).count();
+    }
+    unready.div_ceil(clients.len() * seconds)
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_stay_ready_in_an_overload_until_the_replies_stop() {
+    let (cluster, clients) = slow_cluster(3, 20).await;
+    let mut load = Load::new(clients.clone(), Call::Run, HOUR).await;
+    let (_, percent) = join(load.offer(3 * CAPACITY, 5), unready_percent(&clients, 5)).await;
+    assert_eq!(percent, 0);
+
+    (0..3).for_each(|node| cluster.freeze(node));
+    sleep(SECS(3)).await;
+    assert!(!clients.iter().any(Locker::is_ready));
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_is_unready_one_node_timeout_after_prompt_replies_stop() {
+    let cluster = new_cluster(3);
+    let locker = connect(&cluster).await;
+    let mut load = Load::new(vec![locker.clone()], Call::TryAcquire, HOUR).await;
+    load.keep_busy(4, 1).await;
+    (0..3).for_each(|node| cluster.freeze(node));
+    sleep(MS(210)).await;
+    assert!(!locker.is_ready());
 }
 
 /// Returns the percentage of the capacity that callers with a timeout of 1 s get at `factor` times that.
@@ -352,6 +412,19 @@ async fn tries_on_a_congested_node_give_up_promptly() {
     let longest = tries.iter().map(|(_, took)| *took).max().unwrap();
     // A single node has a timeout of 1 s, which limits both the wait and the attempt.
     assert!(longest <= SECS(2), "{longest:?}");
+}
+
+#[cfg(feature = "metrics")]
+#[tokio::test(start_paused = true)]
+async fn overload_has_its_own_outcome_in_the_metrics() {
+    let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
+    let _recording = metrics::set_default_local_recorder(&recorder);
+    let (_cluster, clients) = slow_cluster(1, 1).await;
+    let mut load = Load::new(vec![waiting(&clients[0], MS(200))], Call::Run, HOUR).await;
+    load.offer(5 * CAPACITY, 2).await;
+
+    let text = recorder.handle().render();
+    assert!(text.contains("outcome=\"overloaded\"") && !text.contains("no_quorum"), "{text}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -34,9 +34,9 @@ const IDLE_LOAD: f64 = 0.25;
 const MIN_INITIAL: f64 = 16.0;
 const MAX_INITIAL: f64 = 1024.0;
 /// Growing from the smallest initial window takes six round trips, which is only negligible on a
-/// local network. Each millisecond beyond this adds to the initial window, which is full at 55 ms.
+/// local network. The initial window therefore grows between these round trips.
 const LOCAL: Duration = Duration::from_millis(5);
-const INITIAL_PER_SECOND: f64 = 20_000.0;
+const DISTANT: Duration = Duration::from_millis(55);
 /// The least growth of a window below one attempt. It lets the smallest windows catch up.
 const MIN_GROWTH: f64 = MIN_PER_ROUND / 4.0;
 /// The bounds of the factor by which a late reply shrinks the window.
@@ -78,6 +78,12 @@ impl Cost {
             share_of_ceiling: self.share_of_ceiling.saturating_sub(other.share_of_ceiling),
         }
     }
+}
+
+/// Grows slowly at first, because a round trip of a few milliseconds can also be a slow server's work.
+fn initial_window(least: f64, round_trip: Duration) -> f64 {
+    let distance = round_trip.saturating_sub(LOCAL).div_duration_f64(DISTANT.saturating_sub(LOCAL));
+    (least + distance * distance * MAX_INITIAL).min(MAX_INITIAL)
 }
 
 fn weight_of(bytes: usize) -> u32 {
@@ -155,8 +161,7 @@ impl Window {
         debug_assert_eq!(self.in_flight.minus(cost).plus(cost), self.in_flight, "never started");
 
         if let Some(sample) = sample {
-            let distance = sample.round_trip.saturating_sub(LOCAL).as_secs_f64();
-            self.initial = (self.min_initial + distance * INITIAL_PER_SECOND).min(MAX_INITIAL);
+            self.initial = initial_window(self.min_initial, sample.round_trip);
             if sample.has_moved {
                 self.per_round = self.per_round.max(ATTEMPT.into());
             } else if sample.is_late() {

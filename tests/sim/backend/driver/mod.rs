@@ -2,6 +2,7 @@
 
 mod confirmation;
 mod failing_servers;
+mod idle;
 mod in_flight;
 mod latency;
 mod pending_releases;

@@ -37,16 +37,23 @@ impl<N: Node> Worker<N> {
             self.suspect("a deferred request timed out");
         }
         for request in expired {
-            self.expire_unsent(request);
+            // A `Timeout` may have run, so it would add a release to the backlog of a slow node.
+            let after = request.timeout;
+            let failure = if self.was_slow {
+                NodeFailure::Unresponsive
+            } else {
+                NodeFailure::Timeout { after }
+            };
+            self.expire_unsent(request, failure);
         }
     }
 
     /// Fails a request whose deadline passed while it was queued or deferred.
-    pub(super) fn expire_unsent(&self, request: LockRequest) {
+    pub(super) fn expire_unsent(&self, request: LockRequest, failure: NodeFailure) {
         let lock = request.key();
         let after = request.timeout;
         tracing::debug!(node = %self.node.name(), lock, ?after, "request timed out in the client");
-        request.fail(NodeFailure::Timeout { after });
+        request.fail(failure);
     }
 
     pub(super) fn fail_deferred(&mut self, failure: &NodeFailure) {

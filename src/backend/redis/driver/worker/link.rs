@@ -60,6 +60,7 @@ impl<N: Node> Worker<N> {
         self.pause = Pause::default();
         self.release_window = ReleaseWindow::default();
         self.stale.clear();
+        self.idleness.used(self.admission.now());
         self.resume();
     }
 
@@ -101,8 +102,11 @@ impl<N: Node> Worker<N> {
     }
 
     /// Marks the node unresponsive, which suspends votes and releases until a probe succeeds.
+    /// An [idle](crate::backend::redis::driver::idle) connection is replaced instead.
     pub(super) fn suspect(&mut self, cause: &str) {
-        if self.connection.unavailable().is_none() {
+        if self.idleness.is_idle(self.admission.now()) {
+            self.lose_link("the connection was idle, and has not replied");
+        } else if self.connection.unavailable().is_none() {
             tracing::debug!(node = %self.node.name(), cause, "probing an unresponsive node");
             self.probe_again();
             self.publish_state();
@@ -132,6 +136,7 @@ impl<N: Node> Worker<N> {
         let Connection::Open { link, .. } = &self.connection else { return };
         let late_renewals = link.confirmed().is_none().then(|| self.calls.late_renewals());
         let old = self.disconnect("the server stopped responding");
+        self.was_slow = true;
         if let Some(late_renewals) = late_renewals {
             self.retired.push(async move {
                 late_renewals.await;
@@ -150,6 +155,7 @@ impl<N: Node> Worker<N> {
         tracing::debug!(node = %self.node.name(), cause, "connection lost");
 
         self.stale.push(link.id().clone());
+        self.idleness.disconnected(self.admission.now());
         let failure = NodeFailure::Disconnected { cause: cause.to_owned() };
         self.fail_waiters(&failure);
         self.abort_calls(&failure);

@@ -1,10 +1,27 @@
 //! Computes and publishes the node's user-visible state.
 
+use tokio::time::Instant;
+
 use super::Worker;
 use crate::backend::{
     redis::{driver::connection::Connection, protocol::Node},
-    status::NodeState,
+    status::{Cause, NodeState},
 };
+
+/// Whether the node counts towards [`is_ready`](crate::Locker::is_ready).
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Readiness {
+    Voting,
+    /// The node has stopped voting because its replies are late, but they have kept arriving.
+    SlowUntil(Instant),
+    Unready,
+}
+
+impl Readiness {
+    pub(super) fn slow_until(self) -> Option<Instant> {
+        if let Self::SlowUntil(until) = self { Some(until) } else { None }
+    }
+}
 
 impl<N: Node> Worker<N> {
     /// Whether the node is expected to be available shortly: the first reconnection attempt, or a
@@ -45,16 +62,35 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    pub(super) fn publish_state(&self) {
+    fn readiness_in(&self, state: &NodeState) -> Readiness {
+        if *state == NodeState::Voting {
+            return Readiness::Voting;
+        }
+        let is_late = match self.readiness {
+            Readiness::Voting => *state == NodeState::Unresponsive,
+            Readiness::SlowUntil(_) => {
+                matches!(state, NodeState::Unresponsive | NodeState::CatchingUp)
+            }
+            Readiness::Unready => false,
+        };
+        if !is_late || *self.admission.node_state() != NodeState::Voting {
+            return Readiness::Unready;
+        }
+        let until = self.calls.pulse.replying_until(self.common.unresponsive_after, Instant::now());
+        until.map_or(Readiness::Unready, Readiness::SlowUntil)
+    }
+
+    pub(super) fn publish_state(&mut self) {
         let mut state = self.state();
         // A quarantine neither begins nor ends while the marker cannot be written.
         if matches!(state, NodeState::Quarantined { .. }) {
             state = self.writability.state().unwrap_or(state);
         }
 
+        self.readiness = self.readiness_in(&state);
         let cause = match self.admission.cause() {
             Some(cause) if state == *self.admission.node_state() => Some(cause),
-            _ => None,
+            _ => self.readiness.slow_until().map(|_| Cause::Slow),
         };
         self.status_sender.publish_with(
             &state,

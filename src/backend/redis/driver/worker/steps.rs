@@ -23,6 +23,7 @@ impl<N: Node> Worker<N> {
     /// A timeout or disconnection replaces the connection instead.
     pub(super) fn step_finished(&mut self, step: Step) {
         let Connection::Open { link, .. } = &self.connection else { return };
+        let is_reply = matches!(step, Step::Inspected(_));
         match step {
             Step::Inspected(Err(NodeFailure::Timeout { .. }))
             | Step::Marked(Err(NodeFailure::Timeout { .. })) => {
@@ -45,7 +46,6 @@ impl<N: Node> Worker<N> {
                 if loaded_scripts {
                     // Releases that failed with `NOSCRIPT` can run now.
                     self.pending_releases.send_again();
-                    self.send_releases();
                 }
             }
             Step::Marked(Ok(Some(marker))) => {
@@ -64,6 +64,11 @@ impl<N: Node> Worker<N> {
             Step::FleetChanged => self.admission.fleet_changed(link, REPLY_TIMEOUT),
         }
 
+        if is_reply {
+            self.idleness.used(self.admission.now());
+            self.was_slow = false;
+        }
+        self.send_releases();
         self.apply_admission();
     }
 

@@ -14,6 +14,8 @@ pub(super) enum Due {
     CallEnds,
     Reinspect,
     DeferredExpired,
+    /// A slow node may have stopped replying.
+    Silent,
     End,
 }
 
@@ -44,6 +46,7 @@ impl<N: Node> Worker<N> {
         }
 
         next.offer(self.deferred_deadline(), Due::DeferredExpired);
+        next.offer(self.readiness.slow_until(), Due::Silent);
         next.offer(self.lifecycle.deadline(), Due::End);
         next.0
     }

@@ -1,0 +1,54 @@
+//! Distinguishes a connection whose replies are late from one whose replies have stopped.
+//!
+//! An overloaded Redis executes the commands of all its clients before it replies to any, so it can be
+//! silent for seconds. A silence therefore only counts once it is well above the recent ones.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// A silence may be this many times the longest recent one.
+const TOLERANCE: u32 = 2;
+/// A longer silence ends the connection.
+const MAX_SILENCE: Duration = Duration::from_secs(2);
+/// A silence counts less with its age, and not at all after this time.
+const REMEMBER_FOR: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(super) struct Pulse {
+    last_reply: Option<Instant>,
+    /// Since when a reply has been expected, and none has arrived.
+    silent_since: Option<Instant>,
+    /// The longest recent silence that a reply has ended, and when.
+    longest: Option<(Duration, Instant)>,
+}
+
+impl Pulse {
+    pub(super) fn sent(&mut self) {
+        self.silent_since.get_or_insert_with(Instant::now);
+    }
+
+    pub(super) fn replied(&mut self, expects_more: bool, now: Instant) {
+        let silence = now.duration_since(self.silent_since.unwrap_or(now)).min(MAX_SILENCE);
+        if silence >= self.longest_silence(now) {
+            self.longest = Some((silence, now));
+        }
+        self.last_reply = Some(now);
+        self.silent_since = expects_more.then_some(now);
+    }
+
+    /// Returns until when the server counts as replying, if it still does. It does so for at least
+    /// `grace` after each reply.
+    pub(super) fn replying_until(&self, grace: Duration, now: Instant) -> Option<Instant> {
+        let tolerated = self.longest_silence(now).saturating_mul(TOLERANCE);
+        let after_silence = self.silent_since.unwrap_or(now).checked_add(tolerated);
+        let after_reply = self.last_reply?.checked_add(grace);
+        after_silence.max(after_reply).filter(|until| *until > now)
+    }
+
+    fn longest_silence(&self, now: Instant) -> Duration {
+        let Some((silence, ended)) = self.longest else { return Duration::ZERO };
+        let left = REMEMBER_FOR.saturating_sub(now.duration_since(ended));
+        silence.mul_f64(left.div_duration_f64(REMEMBER_FOR))
+    }
+}

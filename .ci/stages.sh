@@ -37,18 +37,18 @@ stage_gate() {
     create_scratch
     step cargo test --locked --quiet 2>&1 | tee "$scratch/plain"
     step tests/run 2>&1 | tee "$scratch/default"
-    step must_run_tests cargo test --locked --features conformance,postgres,server-tests --test postgres without_rustls
     step .ci/lint
-    step .ci/install-adapters
     step env SEED=1 cargo test --locked --all-features --test chaos
 
     grep '^test result' "$scratch/plain" || true
     grep -hE '^ +Summary|^tests/run: (rounds|checks|left out|PASSED)|^    [^ ]+: needs ' "$scratch/default" || true
 }
 
-# The gate would exceed an hour with this.
+# On a slow machine, the gate would exceed an hour with these. The last two need builds of their own.
 stage_slow() {
     step tests/run --slow
+    step must_run_tests cargo test --locked --features conformance,postgres,server-tests --test postgres without_rustls
+    step .ci/install-adapters
 }
 
 # Runs the gate, the slow tier, the other checks that a change can affect, and the mutants that it touches.

@@ -3,50 +3,18 @@
 //! Like Redis, it works in *passes*. A pass executes the commands that each connection has sent so far,
 //! and its replies are only written at its end.
 
-use std::{collections::VecDeque, mem, time::Duration};
+use std::mem;
 
 use tokio::time::Instant;
 
 use super::{
-    wire::{Delivery, Reply, Request},
+    wire::{Delivery, Request},
     world::State,
 };
 use crate::backend::redis::protocol::Operation;
 
 /// Redis reads up to 16 KiB from a connection in each pass.
 const COMMANDS_PER_TURN: usize = 64;
-
-#[derive(Debug)]
-pub(super) struct Processor {
-    per_argument: Duration,
-    /// The connections that have not finished their turn in this pass.
-    pass: VecDeque<u64>,
-    /// How many commands the first of them may still execute. `None` before its turn.
-    turn: Option<usize>,
-    /// The replies of this pass, with their connection and sequence number.
-    replies: Vec<(u64, u64, Reply)>,
-    /// When the latest command has ended or will end.
-    free_at: Instant,
-    is_busy: bool,
-}
-
-impl Processor {
-    pub(super) fn new(per_argument: Duration) -> Self {
-        Self {
-            per_argument,
-            pass: VecDeque::new(),
-            turn: None,
-            replies: Vec::new(),
-            free_at: Instant::now(),
-            is_busy: false,
-        }
-    }
-
-    /// Returns the buffer for replies during a pass.
-    pub(super) fn held_replies(&mut self) -> Option<&mut Vec<(u64, u64, Reply)>> {
-        (!self.pass.is_empty()).then_some(&mut self.replies)
-    }
-}
 
 /// The approximate number of arguments. A batch is cheaper than single requests.
 fn cost(request: &Request) -> usize {

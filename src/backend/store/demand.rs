@@ -3,8 +3,8 @@
 //! Each busy connection lengthens the replies of an overloaded server, for all its clients. A call
 //! therefore waits for the next free connection, while their number doubles in the background.
 //!
-//! The server is *congested* while both the latest handshake and the latest call were slow. A slow
-//! disk or a blocked row delays no handshake, and a slow DNS lookup no call. During a congestion:
+//! The server is *congested* while it replies, but both the latest handshake and the latest call were
+//! slow. A slow disk or a blocked row delays no handshake, and a slow DNS lookup no call. During a congestion:
 //!
 //! - One connection is left to the urgent calls, and stays open if other calls time out.
 //! - The other calls stop opening connections, and give up before they could time out on one.
@@ -13,8 +13,16 @@ use std::{collections::BTreeSet, time::Duration};
 
 use crate::runtime::Moment;
 
-/// A handshake or a call is slow if it takes this much longer than two of the fastest handshakes.
-const SLOW_MARGIN: Duration = Duration::from_millis(250);
+/// A handshake or a call is slow if it takes this much longer than two of the fastest handshakes. The
+/// margin for calls tolerates a link that has become slower.
+const HANDSHAKE_MARGIN: Duration = Duration::from_millis(250);
+const CALL_MARGIN: Duration = Duration::from_millis(700);
+/// A server that has not replied for this long is down or stalled, and not congested.
+const SILENT_AFTER: Duration = Duration::from_secs(3);
+/// If even the fastest handshake takes this long, doubling would make a burst time out.
+const DISTANT: Duration = Duration::from_millis(150);
+/// So many handshakes with a distant server run at once.
+const DISTANT_HANDSHAKES: usize = 8;
 /// An older attempt to connect may never end, as after a failover.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
 /// How often a handshake tests whether a congestion has ended.
@@ -43,6 +51,9 @@ pub(super) struct Demand {
     fastest_handshake: Option<Duration>,
     was_handshake_slow: bool,
     was_call_slow: bool,
+    last_reply: Moment,
+    /// Whether the latest handshake has failed, as at the server's connection limit.
+    pub(super) is_refusing: bool,
 }
 
 impl Demand {
@@ -56,46 +67,63 @@ impl Demand {
         self.waiting.remove(&waiter);
     }
 
-    pub(super) fn is_congested(&self) -> bool {
-        self.was_handshake_slow && self.was_call_slow
+    pub(super) fn is_congested(&self, now: Moment) -> bool {
+        self.was_handshake_slow && self.was_call_slow && now.since(self.last_reply) < SILENT_AFTER
     }
 
     /// Whether the waiter gets one of the `idle` connections.
-    pub(super) fn may_take(&self, waiter: Waiter, idle: usize) -> bool {
-        self.waiting.range(..waiter).count() < self.available_to(waiter, idle)
+    pub(super) fn may_take(&self, waiter: Waiter, idle: usize, now: Moment) -> bool {
+        self.waiting.range(..waiter).count() < self.available_to(waiter, idle, now)
     }
 
     /// Whether a waiter that gets no idle connection opens another one.
     pub(super) fn may_open(&self, waiter: Waiter, idle: usize, now: Moment) -> bool {
-        let available = self.available_to(waiter, idle);
+        let available = self.available_to(waiter, idle, now);
         let usable = available.saturating_add(self.in_use);
+        let is_urgent = waiter.0 == Urgency::High;
+        let is_congested = self.is_congested(now);
+
+        // Only a call's own attempt tells it why the server refuses connections.
         let is_stuck = !self.opening.is_empty() && !self.is_opening(now);
-        let is_urgent = matches!(waiter, (Urgency::High, _)) && !self.is_congested();
-        if is_stuck && (usable == 0 || is_urgent) {
+        if usable == 0 && (is_stuck || self.is_refusing) {
+            return true;
+        }
+        if is_stuck && is_urgent && !is_congested {
             return true;
         }
 
+        // The attempts under way serve the first waiters.
         let ahead = self.waiting.range(..waiter).count();
         if ahead < available.saturating_add(self.opening.len()) {
             return false;
         }
 
-        let limit = match waiter {
-            _ if is_urgent => usize::MAX,
-            _ if !self.is_congested() => usable.max(1),
-            (Urgency::High, _) => 1,
-            _ => usize::from(usable == 0 || now.since(self.last_opened) >= RETEST_AFTER),
+        let limit = if is_congested {
+            usize::from(is_urgent || usable == 0 || now.since(self.last_opened) >= RETEST_AFTER)
+        } else if is_urgent {
+            usize::MAX
+        } else if self.fastest_handshake >= Some(DISTANT) {
+            usable.max(DISTANT_HANDSHAKES)
+        } else {
+            usable.max(1)
         };
         self.opening.len() < limit
     }
 
     pub(super) fn must_give_up(&self, (urgency, _): Waiter, now: Moment) -> bool {
-        self.is_congested() && matches!(urgency, Urgency::Until(end) if end <= now)
+        self.is_congested(now) && matches!(urgency, Urgency::Until(end) if end <= now)
     }
 
-    fn available_to(&self, (urgency, _): Waiter, idle: usize) -> usize {
-        let is_one_reserved = self.is_congested() && urgency != Urgency::High;
+    fn available_to(&self, (urgency, _): Waiter, idle: usize, now: Moment) -> usize {
+        let is_one_reserved =
+            urgency != Urgency::High && self.is_congested(now) && !self.is_refusing;
         idle.saturating_sub(is_one_reserved.into())
+    }
+
+    /// Whether a handshake has ended so late that other connections serve the calls, as after a stall.
+    pub(super) fn is_surplus(&self, started: Moment, idle: usize, now: Moment) -> bool {
+        let is_served = idle >= self.waiting.len() && idle.saturating_add(self.in_use) > 0;
+        is_served && now.since(started) >= STUCK_AFTER && !self.is_congested(now)
     }
 
     /// Whether an attempt to connect is under way that is not stuck.
@@ -114,18 +142,25 @@ impl Demand {
         }
     }
 
-    pub(super) fn handshake_took(&mut self, took: Duration) {
+    pub(super) fn handshake_succeeded(&mut self, started: Moment, now: Moment) {
+        let took = now.since(started);
         self.fastest_handshake = Some(self.fastest_handshake.unwrap_or(took).min(took));
-        self.was_handshake_slow = self.is_slow(took);
+        self.was_handshake_slow = self.is_slow(took, HANDSHAKE_MARGIN);
+        self.is_refusing = false;
+        self.last_reply = now;
     }
 
-    pub(super) fn call_took(&mut self, took: Duration) {
-        self.was_call_slow = self.is_slow(took);
+    pub(super) fn call_ended(&mut self, started: Moment, has_reply: bool, now: Moment) {
+        self.in_use = self.in_use.saturating_sub(1);
+        self.was_call_slow = self.is_slow(now.since(started), CALL_MARGIN);
+        if has_reply {
+            self.last_reply = now;
+        }
     }
 
-    fn is_slow(&self, took: Duration) -> bool {
+    fn is_slow(&self, took: Duration, margin: Duration) -> bool {
         let fastest = self.fastest_handshake.unwrap_or_default();
-        took > fastest.saturating_mul(2).saturating_add(SLOW_MARGIN)
+        took > fastest.saturating_mul(2).saturating_add(margin)
     }
 }
 
@@ -134,14 +169,17 @@ mod tests {
     use super::*;
 
     const MS: fn(u64) -> Duration = Duration::from_millis;
-    const START: Moment = Moment::ORIGIN;
+
+    fn at(ms: u64) -> Moment {
+        Moment::ORIGIN.plus(MS(1_000 + ms))
+    }
 
     /// Returns the demand after a handshake and a call that took this many milliseconds.
     fn after(handshake: u64, call: u64) -> Demand {
         let mut demand = Demand::default();
-        demand.handshake_took(MS(10));
-        demand.handshake_took(MS(handshake));
-        demand.call_took(MS(call));
+        demand.handshake_succeeded(at(0).before(MS(10)), at(0));
+        demand.handshake_succeeded(at(0).before(MS(handshake)), at(0));
+        demand.call_ended(at(0).before(MS(call)), true, at(0));
         demand
     }
 
@@ -162,39 +200,52 @@ mod tests {
         for (handshake, call, expected) in [(10, 10, 3), (900, 10, 3), (10, 900, 3), (900, 900, 0)]
         {
             let mut demand = Demand { in_use: 3, ..after(handshake, call) };
-            assert_eq!(openers(&mut demand, Urgency::Normal, 0, START), expected);
+            assert_eq!(openers(&mut demand, Urgency::Normal, 0, at(0)), expected);
         }
     }
 
     #[test]
     fn congestion_leaves_one_connection_to_urgent_calls() {
         let mut demand = after(900, 900);
-        let normal = demand.enter(Urgency::Until(START.plus(MS(5))));
-        assert!(!demand.may_take(normal, 1) && demand.may_take(normal, 2));
-        assert!(demand.may_open(normal, 1, START));
-        assert!(
-            !demand.must_give_up(normal, START) && demand.must_give_up(normal, START.plus(MS(5)))
-        );
+        let normal = demand.enter(Urgency::Until(at(5)));
+        assert!(!demand.may_take(normal, 1, at(0)) && demand.may_take(normal, 2, at(0)));
+        assert!(demand.may_open(normal, 1, at(0)));
+        assert!(!demand.must_give_up(normal, at(0)) && demand.must_give_up(normal, at(5)));
 
         let urgent = demand.enter(Urgency::High);
-        assert!(demand.may_take(urgent, 1) && !demand.may_take(normal, 2));
+        assert!(demand.may_take(urgent, 1, at(0)) && !demand.may_take(normal, 2, at(0)));
     }
 
     #[test]
     fn congestion_is_retested_with_one_handshake() {
         let mut demand = Demand { in_use: 3, ..after(900, 900) };
-        assert_eq!(openers(&mut demand, Urgency::Normal, 0, START.plus(RETEST_AFTER)), 1);
+        demand.call_ended(at(9_000), true, at(10_000));
+        assert_eq!(openers(&mut demand, Urgency::Normal, 0, at(10_000)), 1);
     }
 
     #[test]
     fn stuck_attempt_is_repeated_once_per_second() {
         for mut demand in [Demand::default(), after(900, 900)] {
             for second in 0..3 {
-                assert_eq!(
-                    openers(&mut demand, Urgency::Normal, 0, START.plus(MS(1_000 * second))),
-                    1
-                );
+                assert_eq!(openers(&mut demand, Urgency::Normal, 0, at(1_000 * second)), 1);
             }
         }
+    }
+
+    #[test]
+    fn silent_server_is_not_congested() {
+        let mut demand = after(900, 900);
+        demand.call_ended(at(0), false, at(3_000));
+        assert!(!demand.is_congested(at(3_000)));
+    }
+
+    #[test]
+    fn calls_connect_together_to_a_distant_or_refusing_server() {
+        let mut distant = Demand::default();
+        distant.handshake_succeeded(at(0), at(600));
+        assert_eq!(openers(&mut distant, Urgency::Normal, 0, at(600)), DISTANT_HANDSHAKES);
+
+        let mut refusing = Demand { is_refusing: true, ..Demand::default() };
+        assert_eq!(openers(&mut refusing, Urgency::Normal, 0, at(0)), 10);
     }
 }

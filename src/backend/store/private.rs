@@ -16,6 +16,7 @@ use tokio::{
         Notify,
         oneshot::{self, error::TryRecvError},
     },
+    task::yield_now,
     time::timeout,
 };
 use tokio_util::task::AbortOnDropHandle;
@@ -124,7 +125,11 @@ impl<DB: Database> Private<DB> {
                     *waiter = self.shared.state.lock().demand.enter(urgency);
                 }
                 Step::Fail(error) => return Err(error),
-                Step::Open(now) => attempt = Attempt::Started(self.open(generation, now)),
+                Step::Open(now) => {
+                    attempt = Attempt::Started(self.open(generation, now));
+                    // A runtime that is shutting down drops each attempt at once.
+                    yield_now().await;
+                }
                 Step::Wait => {
                     // Another lookup in the background detects when DNS has recovered.
                     if self.lookups.is_slow() {
@@ -142,9 +147,7 @@ impl<DB: Database> Private<DB> {
         idle.retain(|idle| idle.generation == generation);
         attempt.update();
 
-        // Without a new connection, even a reserved one is better than none.
-        let has_failed = matches!(attempt, Attempt::Failed(_));
-        if (has_failed || demand.may_take(waiter, idle.len()))
+        if demand.may_take(waiter, idle.len(), now)
             && let Some(latest) = idle.pop()
         {
             demand.leave(waiter);
@@ -161,7 +164,7 @@ impl<DB: Database> Private<DB> {
                 Step::Fail(Error::Io(io::Error::other(Congested)))
             }
             // The existing connections may still work, for example at the server's connection limit.
-            Attempt::Failed(error) if demand.in_use == 0 => Step::Fail(error),
+            Attempt::Failed(error) if demand.in_use == 0 && idle.is_empty() => Step::Fail(error),
             Attempt::Unstarted if demand.may_open(waiter, idle.len(), now) => {
                 demand.opening_started(now);
                 Step::Open(now)
@@ -190,10 +193,15 @@ impl<DB: Database> Private<DB> {
             else {
                 return;
             };
-            match (result, opening.upgrade()) {
-                (Ok(connection), Some(shared)) => shared.opened(connection, generation, started),
-                (Ok(_), None) => {}
-                (Err(error), _) => drop(sender.send(error)),
+            let Some(shared) = opening.upgrade() else { return };
+            match result {
+                Ok(connection) => {
+                    close_all(Vec::from_iter(shared.opened(connection, generation, started))).await
+                }
+                Err(error) => {
+                    shared.state.lock().demand.is_refusing = true;
+                    sender.send(error).ok();
+                }
             }
         });
 
@@ -240,12 +248,22 @@ impl<DB: Database> Shared<DB> {
         self.changed.notify_waiters();
     }
 
-    fn opened(&self, connection: DB::Connection, generation: u64, started: Moment) {
+    /// Makes a new connection idle, or returns it if it is not needed.
+    fn opened(
+        &self,
+        connection: DB::Connection,
+        generation: u64,
+        started: Moment,
+    ) -> Option<Idle<DB>> {
         let since = Clock::System.now();
-        self.update(|state| {
-            state.demand.handshake_took(since.since(started));
-            state.idle.push(Idle { connection, since, generation, is_new: true });
-        });
+        let opened = Idle { connection, since, generation, is_new: true };
+        let State { idle, demand } = &mut *self.state.lock();
+        demand.handshake_succeeded(started, since);
+        if demand.is_surplus(started, idle.len(), since) {
+            return Some(opened);
+        }
+        idle.push(opened);
+        None
     }
 }
 
@@ -275,11 +293,11 @@ impl<DB: Database> Loan<'_, DB> {
 impl<DB: Database> Drop for Loan<'_, DB> {
     fn drop(&mut self) {
         self.shared.update(|State { idle, demand }| {
-            demand.in_use = demand.in_use.saturating_sub(1);
-            demand.call_took(Clock::System.now().since(self.since));
+            let now = Clock::System.now();
+            demand.call_ended(self.since, self.is_healthy, now);
             // The idle connections have probably failed too. In a congestion, renewals need the latest.
             if !self.is_healthy {
-                idle.drain(..idle.len().saturating_sub(demand.is_congested().into()));
+                idle.drain(..idle.len().saturating_sub(demand.is_congested(now).into()));
             }
         });
     }

@@ -102,9 +102,9 @@ async fn new_connection_to_a_stalled_node_is_inspected_before_its_releases() {
     let guards =
         join_all((0..200).map(async |n| locker.acquire(&format!("r{n}")).await.unwrap())).await;
 
-    // Unbatched, these releases take 20 s.
+    // Unbatched, these releases outlast an inspection's timeout.
     cluster.freeze(0);
-    cluster.limit_speed(0, MS(10));
+    cluster.limit_speed(0, MS(2));
     drop(guards);
     sleep(MS(2_500)).await;
     cluster.thaw(0);
@@ -126,6 +126,8 @@ async fn unready_percent(clients: &[Locker], seconds: usize) -> usize {
 async fn clients_stay_ready_in_an_overload_until_the_replies_stop() {
     let (cluster, clients) = slow_cluster(3, 20).await;
     let mut load = Load::new(clients.clone(), Call::Run, HOUR).await;
+    // The first late replies cannot be told from an outage.
+    load.offer(3 * CAPACITY, 2).await;
     let (_, percent) = join(load.offer(3 * CAPACITY, 5), unready_percent(&clients, 5)).await;
     assert_eq!(percent, 0);
 
@@ -139,7 +141,13 @@ async fn client_is_unready_one_node_timeout_after_prompt_replies_stop() {
     let cluster = new_cluster(3);
     let locker = connect(&cluster).await;
     let mut load = Load::new(vec![locker.clone()], Call::TryAcquire, HOUR).await;
-    load.keep_busy(4, 1).await;
+    load.keep_busy(1, 1).await;
+    // An earlier stall no longer counts.
+    (0..3).for_each(|node| cluster.freeze(node));
+    sleep(SECS(1)).await;
+    (0..3).for_each(|node| cluster.thaw(node));
+    sleep(SECS(1)).await;
+
     (0..3).for_each(|node| cluster.freeze(node));
     sleep(MS(210)).await;
     assert!(!locker.is_ready());
@@ -230,7 +238,7 @@ async fn overload_logs_one_warning_per_minute_and_hides_no_outage() {
     load.offer(5 * CAPACITY, 3).await;
     assert_eq!((overloads(), logs.messages().len()), (1, 1));
     sleep(SECS(60)).await;
-    load.offer(5 * CAPACITY, 2).await;
+    load.offer(5 * CAPACITY, 3).await;
     assert_eq!(overloads(), 2);
 
     cluster.crash(0);
@@ -421,7 +429,7 @@ async fn overload_has_its_own_outcome_in_the_metrics() {
     let _recording = metrics::set_default_local_recorder(&recorder);
     let (_cluster, clients) = slow_cluster(1, 1).await;
     let mut load = Load::new(vec![waiting(&clients[0], MS(200))], Call::Run, HOUR).await;
-    load.offer(5 * CAPACITY, 2).await;
+    load.offer(5 * CAPACITY, 3).await;
 
     let text = recorder.handle().render();
     assert!(text.contains("outcome=\"overloaded\"") && !text.contains("no_quorum"), "{text}");

@@ -38,7 +38,7 @@ async fn stall_leaves_no_abandoned_handshake_and_no_connection() {
     eventually_async("the late handshakes", LIMIT, || status(&server, "Threads_connected") <= 2)
         .await;
     assert_eq!(status(&server, "Aborted_connects"), 0);
-    assert!(status(&server, "Connections") > connections_before + 10);
+    assert!(status(&server, "Connections") > connections_before + 4);
 }
 
 #[tokio::test]

@@ -13,37 +13,48 @@ const TOLERANCE: u32 = 2;
 const MAX_SILENCE: Duration = Duration::from_secs(2);
 /// A silence counts less with its age, and not at all after this time.
 const REMEMBER_FOR: Duration = Duration::from_secs(10);
+/// It also halves whenever all requests are answered within this time.
+const PROMPT: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Default)]
 pub(super) struct Pulse {
     last_reply: Option<Instant>,
-    /// Since when a reply has been expected, and none has arrived.
-    silent_since: Option<Instant>,
+    /// Since when any reply has been expected.
+    busy_since: Option<Instant>,
     /// The longest recent silence that a reply has ended, and when.
     longest: Option<(Duration, Instant)>,
 }
 
 impl Pulse {
     pub(super) fn sent(&mut self) {
-        self.silent_since.get_or_insert_with(Instant::now);
+        self.busy_since.get_or_insert_with(Instant::now);
     }
 
     pub(super) fn replied(&mut self, expects_more: bool, now: Instant) {
-        let silence = now.duration_since(self.silent_since.unwrap_or(now)).min(MAX_SILENCE);
+        let silence = now.duration_since(self.silent_since(now)).min(MAX_SILENCE);
         if silence >= self.longest_silence(now) {
             self.longest = Some((silence, now));
         }
         self.last_reply = Some(now);
-        self.silent_since = expects_more.then_some(now);
+
+        if let Some(began) = self.busy_since.take_if(|_| !expects_more)
+            && now.duration_since(began) < PROMPT
+        {
+            self.longest = Some((self.longest_silence(now).div_f64(2.0), now));
+        }
     }
 
     /// Returns until when the server counts as replying, if it still does. It does so for at least
     /// `grace` after each reply.
     pub(super) fn replying_until(&self, grace: Duration, now: Instant) -> Option<Instant> {
         let tolerated = self.longest_silence(now).saturating_mul(TOLERANCE);
-        let after_silence = self.silent_since.unwrap_or(now).checked_add(tolerated);
+        let after_silence = self.silent_since(now).checked_add(tolerated);
         let after_reply = self.last_reply?.checked_add(grace);
         after_silence.max(after_reply).filter(|until| *until > now)
+    }
+
+    fn silent_since(&self, now: Instant) -> Instant {
+        self.busy_since.map_or(now, |began| self.last_reply.unwrap_or(began).max(began))
     }
 
     fn longest_silence(&self, now: Instant) -> Duration {

@@ -44,9 +44,7 @@ struct Rival {
 /// quorum granted the lock.
 pub(super) async fn break_tie(claim: &mut Claim, params: &LockParams, started: Instant) -> bool {
     let node_timeout = params.node_timeout;
-    let longest = node_timeout.saturating_mul(MAX_NODE_TIMEOUTS);
-    let limit = started.elapsed().saturating_mul(ROUND_TRIPS).clamp(node_timeout, longest);
-
+    let mut round_trip = started.elapsed();
     let mut rivals: PerNode<Option<Rival>> = claim.votes.outcomes().map(|_| None).collect();
     let mut if_held = IfHeld::Refuse;
     let mut round = 0_u32;
@@ -54,7 +52,7 @@ pub(super) async fn break_tie(claim: &mut Claim, params: &LockParams, started: I
         if round > 0 {
             sleep(TIE_BREAK.random_delay(round, &claim.quorum().random)).await;
         }
-        if started.elapsed() >= limit {
+        if !has_time(started.elapsed(), round_trip, node_timeout) {
             break;
         }
 
@@ -64,13 +62,22 @@ pub(super) async fn break_tie(claim: &mut Claim, params: &LockParams, started: I
         }
         tracing::debug!(lock = claim.key().as_str(), round, "retrying to break a tie");
         let refused = claim.votes.indices(|outcome| rival(outcome).is_some());
+        let sent = Instant::now();
         claim.send(refused, params, if_held, None);
         if decide(claim, node_timeout).await == Decision::Granted {
             return true;
         }
+        round_trip = round_trip.max(sent.elapsed());
         round = round.saturating_add(1);
     }
     false
+}
+
+/// Whether another round may start. After a timeout, the hung node could hide a holder's quorum.
+fn has_time(elapsed: Duration, round_trip: Duration, node_timeout: Duration) -> bool {
+    let longest = node_timeout.saturating_mul(MAX_NODE_TIMEOUTS);
+    let limit = round_trip.saturating_mul(ROUND_TRIPS).clamp(node_timeout, longest);
+    round_trip < node_timeout && elapsed < limit
 }
 
 fn rival(outcome: &NodeOutcome) -> Option<Rival> {
@@ -78,9 +85,7 @@ fn rival(outcome: &NodeOutcome) -> Option<Rival> {
         NodeOutcome::Answered(Answer::Rival { rival, is_later, .. }) => {
             Some(Rival { id: Some(rival), is_later })
         }
-        NodeOutcome::Answered(Answer::Taken { .. } | Answer::Queued { .. }) => {
-            Some(Rival { id: None, is_later: false })
-        }
+        NodeOutcome::Answered(Answer::Taken { .. }) => Some(Rival { id: None, is_later: false }),
         NodeOutcome::Answered(_) | NodeOutcome::Pending | NodeOutcome::Failed(_) => None,
     }
 }

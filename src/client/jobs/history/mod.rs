@@ -226,6 +226,10 @@ impl History {
         }
     }
 
+    pub(crate) fn has_planned_retry(&self) -> bool {
+        self.retry.is_some()
+    }
+
     /// Records that a replica pauses until `due` before its last attempt. Keeps the earliest times.
     pub(crate) fn expect_last_attempt(&mut self, due: u64) {
         self.last_attempts.insert(due);

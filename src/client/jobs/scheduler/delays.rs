@@ -1,7 +1,7 @@
 //! Delays two of a replica's attempts without holding the job's lock: the first one by the schedule's
 //! jitter, and the last one by a pause that can outlast an outage of the job's dependencies.
 
-use super::{Progress, Run, Scheduler, Wake, claim::Eligible};
+use super::{Progress, Run, Scheduler, Wake, claim::Eligible, monitor::Polled};
 use crate::{
     client::jobs::{history::History, schedule::Occurrence},
     types::{AcquireError, millis},
@@ -23,7 +23,7 @@ impl Scheduler<'_> {
         }
 
         // Another replica has started early, and may need this one for a retry.
-        let has_started = |history: &History| history.latest() == Some(at);
+        let has_started = |polled: &Polled| polled.history.latest() == Some(at);
         while self.delay(progress, start, has_started).await? == Wake::ClaimNeeded {
             if let Some(run) = self.claim(progress.occurrence, Eligible::RequestedRun).await? {
                 return Ok(Some(run));
@@ -58,8 +58,10 @@ impl Scheduler<'_> {
 
             if let Some(due) = self.last_attempt {
                 // A success must be remembered at once, because the servers may lose its record.
-                let needs_claim = |history: &History| {
-                    history.has_succeeded(at) || self.ahead_of_other_schedules(due, history) < due
+                let needs_claim = |Polled { history, pause, .. }: &Polled| {
+                    history.has_succeeded(at)
+                        || pause.is_open()
+                        || self.ahead_of_other_schedules(due, history) < due
                 };
                 self.delay(progress, due, needs_claim).await?;
                 // The delay ends the occurrence if the clock was set far back.
@@ -92,14 +94,14 @@ impl Scheduler<'_> {
         &self,
         progress: &mut Progress,
         end: u64,
-        is_needless: impl Fn(&History) -> bool,
+        is_needless: impl Fn(&Polled) -> bool,
     ) -> Result<Wake, AcquireError> {
         // The delay is like an occurrence with which this replica is done.
         let mut delay = Occurrence { at: progress.occurrence.at, next: end };
         let wake = tokio::select! {
             biased;
             wake = self.wait_for_work(&mut delay) => wake?,
-            () = self.monitor.until(|polled| is_needless(&polled.history)) => return Ok(Wake::Due),
+            () = self.monitor.until(is_needless) => return Ok(Wake::Due),
         };
         if delay.at != progress.occurrence.at {
             // The clock was set far back, so the occurrence is not due after all.

@@ -309,3 +309,17 @@ async fn call_long_after_the_wait_gets_the_full_cooldown() {
     assert_eq!(ran, Ok(Once::Ran(())));
     assert!(locker.completion_ttl("job").await.unwrap() > Some(SECS(53)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn time_without_a_poll_does_not_shorten_a_cooldown() {
+    let cluster = restarted(3, SECS(10)).await;
+    let locker = Locker::builder().sim(&cluster).connect_lazy().unwrap();
+    let mut parked = Box::pin(locker.holder("other"));
+    timeout(SECS(1), &mut parked).await.unwrap_err();
+    sleep(SECS(120)).await;
+    parked.await.unwrap();
+
+    let ran = locker.once_per("job", SECS(600), async |_| Ok::<(), ()>(())).await;
+    assert_eq!(ran, Ok(Once::Ran(())));
+    assert!(locker.completion_ttl("job").await.unwrap() > Some(SECS(530)));
+}

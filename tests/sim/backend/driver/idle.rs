@@ -33,3 +33,16 @@ async fn connection_that_was_dropped_while_the_process_was_frozen_is_named_and_r
         assert!(error.contains("node_timeout"), "{error}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn server_that_has_stopped_during_the_freeze_is_not_blamed_on_the_connection() {
+    let cluster = new_cluster(1);
+    let (process, locker) = process(&cluster).await;
+    process.pause();
+    cluster.crash(0);
+    sleep(SECS(120)).await;
+    process.resume();
+
+    let error = locker.try_acquire("r").await.unwrap_err().to_string();
+    assert!(!error.contains("idle"), "{error}");
+}

@@ -220,3 +220,72 @@ async fn tie_break_without_queues_keeps_no_reader_out() {
     sleep(MS(300)).await;
     assert!(connect(&cluster).await.try_acquire_shared("x").await.is_ok());
 }
+
+/// Connects a client with these one-way latencies.
+async fn at_distance(cluster: &SimCluster, one_way_ms: [u64; 3]) -> Locker {
+    let (process, locker) = process(cluster).await;
+    for (node, latency) in one_way_ms.into_iter().enumerate() {
+        process.set_link(node, LinkFaults::latency(latency, latency));
+    }
+    locker
+}
+
+#[tokio::test(start_paused = true)]
+async fn tied_try_keeps_no_reader_out() {
+    let cluster = new_cluster(3);
+    let writer = at_distance(&cluster, [1, 40, 40]).await;
+    let first = at_distance(&cluster, [10, 1, 60]).await;
+    let second = at_distance(&cluster, [10, 60, 1]).await;
+    let late = connect(&cluster).await;
+    let read = async |locker: &Locker, after_ms| {
+        sleep(MS(after_ms)).await;
+        let guard = locker.try_acquire_shared("x").await;
+        sleep(MS(500)).await;
+        guard.is_ok()
+    };
+
+    // The writer's second request arrives after 120 ms, and its release after 200 ms.
+    let (written, .., has_late_read) =
+        tokio::join!(writer.try_acquire("x"), read(&first, 5), read(&second, 5), read(&late, 150));
+    assert!(written.is_err() && has_late_read);
+}
+
+#[tokio::test(start_paused = true)]
+async fn try_does_not_wait_for_a_holder_behind_a_hung_node() {
+    let cluster = new_cluster(3);
+    let trying = at_distance(&cluster, [1, 10, 5_000]).await;
+    let holder = connect(&cluster).await;
+    let hold = async {
+        sleep(MS(3)).await;
+        let _guard = holder.try_acquire("x").await.unwrap();
+        sleep(MS(300)).await;
+    };
+    let (result, ()) = tokio::join!(trying.try_acquire("x"), hold);
+    assert!(result.unwrap_err().is_contended());
+}
+
+#[tokio::test(start_paused = true)]
+async fn try_keeps_a_quorum_that_it_is_handed() {
+    // At some offsets, the second caller is handed a vote just before the oldest one queues for it.
+    let cluster = new_cluster(3);
+    let oldest = at_distance(&cluster, [30, 30, 30]).await;
+    let second = at_distance(&cluster, [1, 12, 12]).await;
+    let third = at_distance(&cluster, [12, 1, 20]).await;
+    let fourth = at_distance(&cluster, [25, 25, 1]).await;
+    for offset in 0..40 {
+        let name = format!("tick{offset}");
+        let work = async |locker: &Locker, after_ms| {
+            sleep(MS(after_ms)).await;
+            let guard = locker.try_acquire(&name).await;
+            sleep(MS(1_000)).await;
+            usize::from(guard.is_ok())
+        };
+        let winners = tokio::join!(
+            work(&oldest, 0),
+            work(&second, 1 + offset / 2),
+            work(&third, 2 + offset / 2),
+            work(&fourth, 3 + offset / 2 + offset % 2 * 5)
+        );
+        assert_eq!(winners.0 + winners.1 + winners.2 + winners.3, 1, "{offset}");
+    }
+}

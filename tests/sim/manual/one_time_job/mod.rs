@@ -94,19 +94,17 @@ async fn alerts(seed: u64, alert: impl AsyncFn(&Locker) -> bool) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn simultaneous_callers_send_one_alert_although_a_node_hangs() {
+async fn once_sends_one_alert_where_single_attempts_can_all_tie() {
     let with_once = async |locker: &Locker| {
         let page = async |_: &mut _| Ok::<_, io::Error>(());
         locker.once("alert:disk", 15 * MINUTE, page).await.unwrap() == Once::Ran(())
     };
-    let with_one_attempt = async |locker: &Locker| {
-        let guard = locker.try_acquire("alert:disk").await;
-        tokio::time::sleep(MINUTE).await;
-        guard.is_ok()
-    };
+    let with_one_attempt = async |locker: &Locker| locker.try_acquire("alert:disk").await.is_ok();
 
+    let mut has_tied = false;
     for seed in 0..8 {
         assert_eq!(alerts(seed, with_once).await, 1, "seed {seed}");
-        assert_eq!(alerts(seed, with_one_attempt).await, 1, "seed {seed}");
+        has_tied |= alerts(seed, with_one_attempt).await == 0;
     }
+    assert!(has_tied);
 }

@@ -141,7 +141,8 @@ impl<N: Node> Worker<N> {
             // Report the timeout that the caller configured.
             reply = reply.fail(NodeFailure::Timeout { after: request.timeout });
             // Both branches probe the node, but only a long timeout marks it as unresponsive.
-            if request.timeout >= self.common.unresponsive_after {
+            let is_idle = self.idleness.is_idle(self.admission.now());
+            if request.timeout >= self.common.unresponsive_after || is_idle {
                 self.suspect("a request timed out");
             } else {
                 self.probe_quietly();

@@ -154,6 +154,46 @@ async fn stop_ends_the_pause_at_once_with_a_warning() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn stop_does_not_warn_of_an_attempt_that_cannot_start() {
+    for (cause, stopped) in [("pause", 655), ("total", 610), ("outage", 1_300)] {
+        let logs = Logs::default();
+        let _subscriber = logs.capture_warnings();
+        let job = failing().await;
+        let locker = job.operator().await;
+        let schedule = job.schedule.clone().total_attempts(if cause == "total" { 2 } else { 9 });
+        let stop = async {
+            job.until(stopped.min(IN_PAUSE)).await;
+            match cause {
+                "pause" => drop(locker.pause_job("job").await.unwrap()),
+                "outage" => (0..3).for_each(|node| job.cluster.crash(node)),
+                _ => {}
+            }
+            job.until(stopped).await;
+        };
+        let run = async |_: &_, at| job.run(at).await;
+        locker.schedule_until("job", schedule, stop, run).await.unwrap();
+        assert!(!logs.messages().iter().any(|line| line.contains("stopped before")), "{cause}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pausing_replica_remembers_a_success_while_the_lock_is_held() {
+    let behaviour = |run| (SECS(5), if run < 2 { Err("failed") } else { Ok(()) });
+    let job = Job { behaviour, ..failing().await };
+    job.replica(0).await;
+    job.until(IN_PAUSE + 5).await;
+    let newcomer = job.replica(0).await;
+    job.until(IN_PAUSE + 7).await;
+    let guard = job.operator().await.acquire("job").await.unwrap();
+    job.until(IN_PAUSE + 20).await;
+    newcomer.locker.shutdown().await;
+
+    (0..3).for_each(|node| job.cluster.flush_all(node));
+    drop(guard);
+    assert_eq!(job.starts_by(800).await.len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
 async fn clock_that_is_set_back_ends_the_pause() {
     const DAY_MS: i64 = 86_400_000;
     let job = failing().await;

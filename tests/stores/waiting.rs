@@ -217,8 +217,8 @@ async fn timeouts_in_the_local_queue_send_no_request() {
 
 #[tokio::test(start_paused = true)]
 async fn own_release_wakes_a_waiter_at_once() {
-    const ROUND_TRIP: Duration = Duration::from_millis(2);
-    let [locker] = Model::default().slower_by(ROUND_TRIP).clients().await;
+    const ROUND_TRIP: Duration = Duration::from_millis(1);
+    let [locker] = Model::default().clients().await;
     for hold_ms in [1_000, 1_060, 1_120] {
         let guard = locker.acquire("x").await.unwrap();
         let release = async {
@@ -227,7 +227,7 @@ async fn own_release_wakes_a_waiter_at_once() {
             Instant::now()
         };
         let (released, next) = tokio::join!(release, locker.acquire("x"));
-        assert!(released.elapsed() <= 5 * ROUND_TRIP, "{:?}", released.elapsed());
+        assert!(released.elapsed() <= 4 * ROUND_TRIP, "{:?}", released.elapsed());
         next.unwrap().release().await.unwrap();
     }
 }

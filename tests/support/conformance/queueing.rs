@@ -35,6 +35,7 @@ pub(super) fn wait(owner: OwnerId, number: u32) -> Operation {
         idle_ms: 0,
         number,
         is_poll: false,
+        is_last: false,
     }
 }
 
@@ -47,6 +48,7 @@ fn wait_fenced(owner: OwnerId, number: u32) -> Operation {
         idle_ms,
         number,
         is_poll: false,
+        is_last: false,
     }
 }
 

@@ -22,7 +22,15 @@ fn key() -> Key {
 }
 
 fn request(owner: OwnerId, ttl: Duration, idle_ms: u64, number: u32) -> Operation {
-    Operation::Acquire { key: key(), owner, ttl_ms: ms(ttl), idle_ms, number, is_poll: false }
+    Operation::Acquire {
+        key: key(),
+        owner,
+        ttl_ms: ms(ttl),
+        idle_ms,
+        number,
+        is_poll: false,
+        is_last: false,
+    }
 }
 
 fn read(owner: OwnerId, ttl: Duration) -> Operation {
@@ -39,7 +47,15 @@ fn wait_to_read(owner: OwnerId, number: u32) -> Operation {
 
 fn poll(owner: OwnerId) -> Operation {
     let key = Key::new(KEY);
-    Operation::Acquire { key, owner, ttl_ms: ms(LONG), idle_ms: 0, number: 0, is_poll: true }
+    Operation::Acquire {
+        key,
+        owner,
+        ttl_ms: ms(LONG),
+        idle_ms: 0,
+        number: 0,
+        is_poll: true,
+        is_last: false,
+    }
 }
 
 fn renew(owner: OwnerId) -> Operation {

@@ -14,7 +14,7 @@ const MAX_SILENCE: Duration = Duration::from_secs(2);
 /// A silence counts less with its age, and not at all after this time.
 const REMEMBER_FOR: Duration = Duration::from_secs(10);
 /// It also halves whenever all requests are answered within this time.
-const PROMPT: Duration = Duration::from_millis(200);
+const PROMPT: Duration = Duration::from_millis(30);
 
 #[derive(Debug, Default)]
 pub(super) struct Pulse {

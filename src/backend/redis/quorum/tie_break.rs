@@ -31,6 +31,8 @@ const TIE_BREAK: Backoff =
 const ROUND_TRIPS: u32 = 8;
 /// No round starts after this many node timeouts.
 const MAX_NODE_TIMEOUTS: u32 = 4;
+/// The ID with which a node names any readers.
+const READERS: u64 = 0;
 
 /// The owner that a node has named in its refusal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +54,11 @@ pub(super) async fn break_tie(claim: &mut Claim, params: &LockParams, started: I
         if round > 0 {
             sleep(TIE_BREAK.random_delay(round, &claim.quorum().random)).await;
         }
-        if !has_time(started.elapsed(), round_trip, node_timeout) {
+        let has_failure = claim.votes.outcomes().any(|node| matches!(node, NodeOutcome::Failed(_)));
+        let time_to_leave = if if_held == IfHeld::BreakTie { round_trip } else { Duration::ZERO };
+        if started.elapsed().saturating_add(time_to_leave)
+            >= time_limit(has_failure, round_trip, node_timeout)
+        {
             break;
         }
 
@@ -70,14 +76,29 @@ pub(super) async fn break_tie(claim: &mut Claim, params: &LockParams, started: I
         round_trip = round_trip.max(sent.elapsed());
         round = round.saturating_add(1);
     }
-    false
+
+    if_held == IfHeld::BreakTie && !has_quorum(&rivals) && leave_queues(claim, params).await
 }
 
-/// Whether another round may start. After a timeout, the hung node could hide a holder's quorum.
-fn has_time(elapsed: Duration, round_trip: Duration, node_timeout: Duration) -> bool {
+/// Returns whether the caller has been handed a quorum since its last round. The others yield to any
+/// quorum that they see, so it must not give one up unknowingly.
+async fn leave_queues(claim: &mut Claim, params: &LockParams) -> bool {
+    let open = claim.votes.indices(|node| rival(node).is_some() || *node == NodeOutcome::Pending);
+    claim.send(open, params, IfHeld::LeaveTie, None);
+    decide(claim, params.node_timeout).await == Decision::Granted
+}
+
+/// Returns until when rounds may start. A failed node can hide a holder's quorum, so the caller then
+/// only outlasts rivals at its own distance, and stops after a timeout.
+fn time_limit(has_failure: bool, round_trip: Duration, node_timeout: Duration) -> Duration {
     let longest = node_timeout.saturating_mul(MAX_NODE_TIMEOUTS);
-    let limit = round_trip.saturating_mul(ROUND_TRIPS).clamp(node_timeout, longest);
-    round_trip < node_timeout && elapsed < limit
+    if !has_failure {
+        longest
+    } else if round_trip < node_timeout {
+        round_trip.saturating_mul(ROUND_TRIPS).clamp(node_timeout, longest)
+    } else {
+        Duration::ZERO
+    }
 }
 
 fn rival(outcome: &NodeOutcome) -> Option<Rival> {
@@ -90,9 +111,10 @@ fn rival(outcome: &NodeOutcome) -> Option<Rival> {
     }
 }
 
-/// Whether a quorum of the refusals names the same owner.
+/// Whether a quorum of the refusals names the same writer.
 pub(super) fn shows_holder<'a>(outcomes: impl Iterator<Item = &'a NodeOutcome>) -> bool {
-    has_quorum(&outcomes.map(rival).collect::<PerNode<_>>())
+    let writer = |outcome| rival(outcome).filter(|rival| rival.id != Some(READERS));
+    has_quorum(&outcomes.map(writer).collect::<PerNode<_>>())
 }
 
 fn has_quorum(rivals: &[Option<Rival>]) -> bool {
@@ -162,9 +184,14 @@ mod tests {
 
     #[test]
     fn only_a_quorum_of_one_named_owner_shows_a_holder() {
-        for (nodes, is_held) in
-            [("a", true), ("11.", true), ("ab.", false), ("xxx", false), ("aa1..", false)]
-        {
+        for (nodes, is_held) in [
+            ("a", true),
+            ("11.", true),
+            ("ab.", false),
+            ("xxx", false),
+            ("aa1..", false),
+            ("\0", false),
+        ] {
             assert_eq!(shows_holder(outcomes(nodes).iter()), is_held, "{nodes}");
         }
     }

@@ -46,6 +46,8 @@ pub(crate) enum IfHeld {
     Queue,
     /// Refuse the request, but also queue it. Its caller finds a hand-off by repeating it.
     BreakTie,
+    /// Refuse the request, and remove the queue entry of an earlier [`BreakTie`](Self::BreakTie).
+    LeaveTie,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,7 +105,7 @@ impl LeaseState {
         params: &LockParams,
         now: Moment,
     ) -> Option<Request> {
-        let waits = matches!(if_held, IfHeld::Queue | IfHeld::BreakTie);
+        let waits = matches!(if_held, IfHeld::Queue | IfHeld::BreakTie | IfHeld::LeaveTie);
         let (number, stamp) = self.next_vote(node, waits, params, now)?;
         let operation = Operation::Acquire {
             key: self.key.clone(),
@@ -112,7 +114,8 @@ impl LeaseState {
             idle_ms: self.idle_ms(params),
             // A node only queues requests that have a sequence number.
             number: if waits { number } else { 0 },
-            is_poll: matches!(if_held, IfHeld::Poll | IfHeld::BreakTie),
+            is_poll: matches!(if_held, IfHeld::Poll | IfHeld::BreakTie | IfHeld::LeaveTie),
+            is_last: if_held == IfHeld::LeaveTie,
         };
         Some(Request { operation, stamp, vote: None })
     }

@@ -89,6 +89,7 @@ async fn hands_over_to_the_connected_waiter(pattern: &str) {
             idle_ms: 0,
             number: 1,
             is_poll: false,
+            is_last: false,
         };
         link.call(&acquire, LIMIT).await.unwrap();
     }

@@ -257,6 +257,7 @@ impl TestOperation {
                     number,
                     // One owner breaks ties, or polls.
                     is_poll: owner == owners[0],
+                    is_last: idle_ms == 0,
                 }
             }
             Self::Extend { key: name, owner, ttl_ms } => {

@@ -9,7 +9,15 @@ use crate::support::{Proxy, Server, admit::Admitted, eventually, timing::LIMIT};
 
 fn acquire(key: &str) -> Operation {
     let (key, owner) = (Key::new(key), OwnerId::random());
-    Operation::Acquire { key, owner, ttl_ms: 30_000, idle_ms: 0, number: 0, is_poll: false }
+    Operation::Acquire {
+        key,
+        owner,
+        ttl_ms: 30_000,
+        idle_ms: 0,
+        number: 0,
+        is_poll: false,
+        is_last: false,
+    }
 }
 
 // RESP has no request IDs, so after a lost reply the next one is matched to the previous request.

@@ -61,7 +61,15 @@ impl Owner {
                 self.requests += 1;
                 let number = if rng.random_ratio(2, 3) { self.requests } else { 0 };
                 let is_poll = number == 0 && rng.random_ratio(1, 4);
-                Operation::Acquire { key: self.key(), owner, ttl_ms, idle_ms, number, is_poll }
+                Operation::Acquire {
+                    key: self.key(),
+                    owner,
+                    ttl_ms,
+                    idle_ms,
+                    number,
+                    is_poll,
+                    is_last: false,
+                }
             }
             0..=6 => {
                 self.is_holder = true;

@@ -76,6 +76,7 @@ impl Owner {
             idle_ms: 0,
             number,
             is_poll: false,
+            is_last: false,
         }
     }
 }

@@ -289,3 +289,13 @@ async fn try_keeps_a_quorum_that_it_is_handed() {
         assert_eq!(winners.0 + winners.1 + winners.2 + winners.3, 1, "{offset}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn every_burst_on_a_local_network_has_a_winner() {
+    let (_cluster, lockers) = replicas(5, 1, 5).await;
+    for tick in 0..300 {
+        let name = format!("tick{tick}");
+        let results = join_all(lockers.iter().map(|locker| locker.try_acquire(&name))).await;
+        assert_eq!(results.iter().flatten().count(), 1, "{tick}");
+    }
+}

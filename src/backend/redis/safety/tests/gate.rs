@@ -12,6 +12,7 @@ fn acquire(ttl_ms: u64) -> Operation {
         idle_ms: 0,
         number: 0,
         is_poll: false,
+        is_last: false,
     }
 }
 

@@ -77,15 +77,19 @@ pub(super) async fn break_tie(claim: &mut Claim, params: &LockParams, started: I
         round = round.saturating_add(1);
     }
 
-    if_held == IfHeld::BreakTie && !has_quorum(&rivals) && leave_queues(claim, params).await
+    if_held == IfHeld::BreakTie
+        && !has_quorum(&rivals)
+        && leave_queues(claim, params, started).await
 }
 
 /// Returns whether the caller has been handed a quorum since its last round. The others yield to any
 /// quorum that they see, so it must not give one up unknowingly.
-async fn leave_queues(claim: &mut Claim, params: &LockParams) -> bool {
+async fn leave_queues(claim: &mut Claim, params: &LockParams, started: Instant) -> bool {
     let open = claim.votes.indices(|node| rival(node).is_some() || *node == NodeOutcome::Pending);
     claim.send(open, params, IfHeld::LeaveTie, None);
-    decide(claim, params.node_timeout).await == Decision::Granted
+    let longest = params.node_timeout.saturating_mul(MAX_NODE_TIMEOUTS + 1);
+    let left = longest.saturating_sub(started.elapsed());
+    decide(claim, left.min(params.node_timeout)).await == Decision::Granted
 }
 
 /// Returns until when rounds may start. A failed node can hide a holder's quorum, so the caller then

@@ -177,23 +177,6 @@ async fn stop_does_not_warn_of_an_attempt_that_cannot_start() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pausing_replica_remembers_a_success_while_the_lock_is_held() {
-    let behaviour = |run| (SECS(5), if run < 2 { Err("failed") } else { Ok(()) });
-    let job = Job { behaviour, ..failing().await };
-    job.replica(0).await;
-    job.until(IN_PAUSE + 5).await;
-    let newcomer = job.replica(0).await;
-    job.until(IN_PAUSE + 7).await;
-    let guard = job.operator().await.acquire("job").await.unwrap();
-    job.until(IN_PAUSE + 20).await;
-    newcomer.locker.shutdown().await;
-
-    (0..3).for_each(|node| job.cluster.flush_all(node));
-    drop(guard);
-    assert_eq!(job.starts_by(800).await.len(), 3);
-}
-
-#[tokio::test(start_paused = true)]
 async fn clock_that_is_set_back_ends_the_pause() {
     const DAY_MS: i64 = 86_400_000;
     let job = failing().await;

@@ -33,6 +33,10 @@ pub(super) enum Urgency {
     /// Renewals and probes.
     High,
     /// A call that is refused if it still waits at this time, during a congestion.
+    #[cfg_attr(
+        not(any(feature = "mysql", test)),
+        expect(dead_code, reason = "SQLite refuses no call")
+    )]
     Until(Moment),
     Normal,
 }

@@ -169,7 +169,7 @@ impl<DB: Database> Private<DB> {
                 demand.opening_started(now);
                 Step::Open(now)
             }
-            unchanged => {
+            unchanged @ (Attempt::Unstarted | Attempt::Started(_) | Attempt::Failed(_)) => {
                 *attempt = unchanged;
                 Step::Wait
             }
@@ -196,7 +196,7 @@ impl<DB: Database> Private<DB> {
             let Some(shared) = opening.upgrade() else { return };
             match result {
                 Ok(connection) => {
-                    close_all(Vec::from_iter(shared.opened(connection, generation, started))).await
+                    close_all(Vec::from_iter(shared.opened(connection, generation, started))).await;
                 }
                 Err(error) => {
                     shared.state.lock().demand.is_refusing = true;

@@ -35,12 +35,12 @@ async fn forward(mut client: TcpStream, port: u16, free_at: FreeAt) -> io::Resul
     let delay_requests = async {
         let mut buffer = vec![0; 65_536];
         while let length @ 1.. = requests.read(&mut buffer).await? {
-            let served = free_at.lock().unwrap().as_mut().map(|free_at| {
+            let done = free_at.lock().unwrap().as_mut().map(|free_at| {
                 *free_at = Instant::now().max(*free_at) + PER_PACKET;
                 *free_at
             });
-            if let Some(served) = served {
-                sleep_until(served).await;
+            if let Some(done) = done {
+                sleep_until(done).await;
             }
             to_server.write_all(&buffer[..length]).await?;
         }

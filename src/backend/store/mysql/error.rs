@@ -117,7 +117,8 @@ pub(super) fn of_statement(error: Error) -> StoreError {
 
 pub(super) fn of_connection(error: Error) -> StoreError {
     if let Error::Io(cause) = &error
-        && cause.get_ref().is_some_and(|cause| cause.is::<Congested>())
+        && let Some(cause) = cause.get_ref()
+        && cause.is::<Congested>()
     {
         return StoreError::throttled(Congested, Duration::ZERO);
     }

@@ -107,7 +107,7 @@ async fn held_lock_is_reported_as_contended_after_one_round_trip() {
 /// Connects twelve replicas, four beside each of three nodes. The user may lack the `denied` command.
 async fn regions(round_trip_ms: u64, denied: Option<&str>) -> (SimCluster, Vec<Locker>) {
     let cluster = new_cluster(3);
-    for command in denied.iter() {
+    if let Some(command) = denied {
         (0..3).for_each(|node| cluster.deny_command(node, command));
     }
     let lockers = join_all((0..12).map(async |replica| {

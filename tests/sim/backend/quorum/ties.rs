@@ -206,19 +206,28 @@ async fn skip_of_a_held_lock_takes_one_round_trip() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tie_break_without_queues_keeps_no_reader_out() {
-    let (cluster, lockers) = regions(80, Some("ZPOPMIN")).await;
-    let [writer, reader, other_reader, ..] = &lockers[..] else { unreachable!() };
-    let read = async |locker: &Locker| {
-        sleep(MS(5)).await;
-        locker.acquire_shared("x").await.unwrap()
-    };
-    let (written, _first, _second) =
-        tokio::join!(writer.try_acquire("x"), read(reader), read(other_reader));
-    assert!(written.is_err());
+async fn tie_request_lets_readers_join_with_or_without_queues() {
+    for has_queues in [true, false] {
+        let cluster = new_cluster(3);
+        if !has_queues {
+            (0..3).for_each(|node| cluster.deny_command(node, "ZPOPMIN"));
+        }
+        let writer = at_distance(&cluster, [1, 40, 40]).await;
+        let first = at_distance(&cluster, [90, 1, 1]).await;
+        let late = connect(&cluster).await;
+        cluster.crash(2);
+        sleep(MS(1_000)).await;
+        let read = async |locker: &Locker, after_ms| {
+            sleep(MS(after_ms)).await;
+            locker.try_acquire_shared("x").await
+        };
 
-    sleep(MS(300)).await;
-    assert!(connect(&cluster).await.try_acquire_shared("x").await.is_ok());
+        // The writer has the first node, and its second request reaches the readers' node after 120 ms.
+        let (.., late_read) =
+            tokio::join!(writer.try_acquire("x"), read(&first, 5), read(&late, 150));
+        let error = late_read.unwrap_err();
+        assert_eq!(error.nodes().unwrap().done(), 1, "{has_queues}: {error}");
+    }
 }
 
 /// Connects a client with these one-way latencies.

@@ -238,3 +238,17 @@ impl Window {
         self.in_flight.share_of_ceiling.div_ceil(2)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn work_of_a_slow_server_does_not_enlarge_the_initial_window() {
+        let initial = |round_trip_ms| {
+            initial_window(MIN_INITIAL, Duration::from_millis(round_trip_ms)) / f64::from(ATTEMPT)
+        };
+        assert!(initial(7) < 5.0);
+        assert!(initial(55) > 255.0);
+    }
+}

@@ -46,6 +46,7 @@ mod results;
 mod round_trips;
 mod sharding;
 mod shared;
+mod store_calls;
 mod stores;
 mod timeline;
 mod uncontended;
@@ -94,6 +95,7 @@ fn main() -> ExitCode {
         [child::ARGUMENT, counts::readers::MODE, ref rest @ ..] => counts::readers::run(rest),
         [child::ARGUMENT, readers::entry::MODE, ref rest @ ..] => readers::entry::child(rest),
         [child::ARGUMENT, held_locks::client::MODE, ref rest @ ..] => held_locks::client::run(rest),
+        [child::ARGUMENT, store_calls::MODE, ref rest @ ..] => store_calls::child(rest),
         [child::ARGUMENT, "trial", ref rest @ ..] => faults::child_trial(rest),
         [child::ARGUMENT, "version"] => println!("{}", machine::locked("quorumlock")),
         [child::ARGUMENT, bursts::MODE, ref rest @ ..] => bursts::child(rest),

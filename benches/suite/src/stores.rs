@@ -11,6 +11,7 @@ use crate::{
     deployments::alternate,
     locker::{AnyLocker, Kind, TTL},
     plan::{Plan, runtime},
+    store_calls,
     support::mysql::{self, MySql},
 };
 
@@ -26,12 +27,15 @@ pub fn run(plan: Plan, data: &mut Dataset) {
         compare(plan, data, "Memory", "memory://", None).await;
         let table = LeaseTable::sqlite(&path).await.expect("a table");
         compare(plan, data, SQLITE, &format!("sqlite://{}", path.display()), Some(table)).await;
+        let file = directory.path().join("calls.db");
+        store_calls::run(plan, data, NAME, SQLITE, &format!("sqlite://{}", file.display()));
         if mysql::find_binary().is_none() {
             return eprintln!("skipping the MySQL store, because MariaDB is not installed");
         }
         let server = MySql::start();
         let table = LeaseTable::mysql(&server.url()).await.expect("a table");
         compare(plan, data, MYSQL, &server.url(), Some(table)).await;
+        store_calls::run(plan, data, NAME, MYSQL, &server.url());
 
         let baseline = async || {
             let table = LeaseTable::mysql(&server.url()).await.expect("a table");

@@ -5,8 +5,9 @@ use crate::{
     dataset::{Dataset, ETCD_SERVICE, OURS, with_unit},
     deployments::{self, PLAIN},
     eviction,
+    locker::Kind,
     measure::PAIRS,
-    postgres, sharding, stores,
+    postgres, sharding, store_calls, stores,
 };
 
 const ABOUT: &str = "\
@@ -35,7 +36,12 @@ const ROWS: &[(&str, &str, &str, &str)] = &[
 
 pub fn section(data: &Dataset) -> Vec<Option<String>> {
     let table = table(data);
-    vec![table.as_ref().map(|_| ABOUT.to_owned()), table, capacity_of_shards(data)]
+    vec![
+        table.as_ref().map(|_| ABOUT.to_owned()),
+        table,
+        capacity_of_shards(data),
+        calls_on_stores(data),
+    ]
 }
 
 fn table(data: &Dataset) -> Option<String> {
@@ -58,4 +64,28 @@ fn capacity_of_shards(data: &Dataset) -> Option<String> {
         "With {shards} masters and as many [shards](backends/sentinel-cluster.md#sharding), the \
          busiest server spends {ratio} times the CPU time per pair that it does with one shard."
     ))
+}
+
+fn calls_on_stores(data: &Dataset) -> Option<String> {
+    let mut lines = Vec::new();
+    for store in [stores::MYSQL, stores::SQLITE] {
+        for (call, alternative) in store_calls::CALLS {
+            let Some(time) = data.median(stores::NAME, store, call, OURS) else { continue };
+            let ratio = |peer| {
+                let ratio = data.relative(stores::NAME, store, call, OURS, peer);
+                ratio.map_or_default(|ratio| ratio.to_string())
+            };
+            lines.push(format!(
+                "| {} | {store} | {} | {alternative} | {} | {} |",
+                call.name,
+                with_unit(time, call.unit),
+                ratio(alternative),
+                ratio(Kind::Previous.name())
+            ));
+        }
+    }
+    let head = "A hand-over lasts from the start of a release, after a hold of 20 to 220 ms, until the waiter \
+        has the lock. Its alternative is a release and an acquisition without any wait.\n\n\
+        | Call | Store | Time | Alternative | × alternative | × previous release |\n|---|---|--:|---|--:|--:|";
+    (!lines.is_empty()).then(|| format!("{head}\n{}", lines.join("\n")))
 }

@@ -12,7 +12,7 @@ use super::{
     calls::{Class, SCAN_TIMEOUT, TRIES, state_after, too_many_conflicts},
     claim::vacate,
     holder,
-    monitor::{unix_ms, write_scratch},
+    monitor::{cause_of, try_scratch, unix_ms},
     queue::Queue,
     readers::{Reader, Readers, holders_of},
     session::Session,
@@ -243,7 +243,8 @@ impl Session {
 
         let key = self.keys.scratch(self.claims.random.bits());
         let store = self.calls.timed(self.calls.timeout);
-        let write = async move { Ok(write_scratch(&store, &key).await) };
+        let write =
+            async move { Ok(try_scratch(&store, &key).await.map_err(|error| cause_of(&error))) };
         let why = match self.calls.run(Class::Holder, self.calls.timeout, write).await {
             Ok(Ok(())) => return None,
             Ok(Err(why)) => why,

@@ -30,6 +30,11 @@ impl<DB: Database> Connections<DB> {
         if matches!(self, Self::Shared(_)) { Locality::Shared } else { Locality::Private }
     }
 
+    #[cfg_attr(not(feature = "mysql"), expect(dead_code, reason = "SQLite refuses no call"))]
+    pub(super) fn is_congested(&self) -> bool {
+        matches!(self, Self::Private(private) if private.is_congested())
+    }
+
     /// Borrows a connection from the pool, or waits for a private one.
     ///
     /// A private connection is only reused for the `generation` for which it was opened. SQLite

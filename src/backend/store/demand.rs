@@ -82,36 +82,41 @@ impl Demand {
 
     /// Whether a waiter that gets no idle connection opens another one.
     pub(super) fn may_open(&self, waiter: Waiter, idle: usize, now: Moment) -> bool {
+        let (urgency, _) = waiter;
         let available = self.available_to(waiter, idle, now);
         let usable = available.saturating_add(self.in_use);
-        let is_urgent = waiter.0 == Urgency::High;
-        let is_congested = self.is_congested(now);
 
-        // Only a call's own attempt tells it why the server refuses connections.
-        let is_stuck = !self.opening.is_empty() && !self.is_opening(now);
-        if usable == 0 && (is_stuck || self.is_refusing) {
+        // Only a call's own attempt shows it why the server refuses connections.
+        if usable == 0 && self.is_refusing {
             return true;
         }
-        if is_stuck && is_urgent && !is_congested {
+
+        // A stuck attempt serves no waiter, so one that depends on it starts another.
+        let is_stuck = !self.opening.is_empty() && !self.is_opening(now);
+        let cannot_wait = urgency == Urgency::High && !self.is_congested(now);
+        if is_stuck && (usable == 0 || cannot_wait) {
             return true;
         }
 
         // The attempts under way serve the first waiters.
         let ahead = self.waiting.range(..waiter).count();
-        if ahead < available.saturating_add(self.opening.len()) {
-            return false;
-        }
+        let is_served = ahead < available.saturating_add(self.opening.len());
+        !is_served && self.opening.len() < self.max_handshakes(urgency, usable, now)
+    }
 
-        let limit = if is_congested {
-            usize::from(is_urgent || usable == 0 || now.since(self.last_opened) >= RETEST_AFTER)
+    /// Returns how many attempts to connect may be under way, for a waiter with `usable` connections.
+    fn max_handshakes(&self, urgency: Urgency, usable: usize, now: Moment) -> usize {
+        let is_urgent = urgency == Urgency::High;
+        if self.is_congested(now) {
+            let is_retest_due = now.since(self.last_opened) >= RETEST_AFTER;
+            usize::from(is_urgent || usable == 0 || is_retest_due)
         } else if is_urgent {
             usize::MAX
         } else if self.fastest_handshake >= Some(DISTANT) {
             usable.max(DISTANT_HANDSHAKES)
         } else {
             usable.max(1)
-        };
-        self.opening.len() < limit
+        }
     }
 
     pub(super) fn must_give_up(&self, (urgency, _): Waiter, now: Moment) -> bool {

@@ -30,7 +30,16 @@ pub enum StoreError {
     Throttled(Cause, Duration),
 }
 
+/// The cause of a call that the client's other calls have kept from a slow server.
+#[derive(Debug, thiserror::Error)]
+#[error("the server replies slowly, and this client's other calls are using its connections")]
+pub(super) struct Congested;
+
 impl StoreError {
+    pub(crate) fn is_congested(&self) -> bool {
+        matches!(self, Self::Throttled(cause, _) if cause.is::<Congested>())
+    }
+
     /// Creates an [`Unavailable`](Self::Unavailable) error from an error or a message.
     pub fn unavailable(cause: impl Into<Cause>) -> Self {
         Self::Unavailable(cause.into())

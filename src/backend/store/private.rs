@@ -21,7 +21,10 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use super::demand::{Demand, Urgency, Waiter};
+use super::{
+    demand::{Demand, Urgency, Waiter},
+    error::Congested,
+};
 use crate::runtime::{Clock, Moment, Mutex, Spawner, lookup_timer::LookupTimer};
 
 /// A connection that has been idle for this long is checked before it is used.
@@ -35,11 +38,6 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
 /// Opens a new connection.
 pub(super) type Connect<DB> =
     Box<dyn Fn() -> BoxFuture<'static, Result<<DB as Database>::Connection, Error>> + Send + Sync>;
-
-/// The failure of a call that got no connection in time, and therefore had no effect.
-#[derive(Debug, thiserror::Error)]
-#[error("the server replies slowly, and this client's other calls are using its connections")]
-pub(super) struct Congested;
 
 /// The client limits how many connections are in use. Dropping this ends the attempts to connect.
 pub(super) struct Private<DB: Database> {
@@ -139,6 +137,10 @@ impl<DB: Database> Private<DB> {
                 }
             }
         }
+    }
+
+    pub(super) fn is_congested(&self) -> bool {
+        self.shared.state.lock().demand.is_congested(Clock::System.now())
     }
 
     fn next_step(&self, waiter: Waiter, generation: u64, attempt: &mut Attempt) -> Step<'_, DB> {

@@ -7,7 +7,7 @@ use sqlx::{Error, mysql::MySqlDatabaseError};
 use super::login;
 use crate::backend::{
     certificate_advice::{OLD_VERSION, advise_ca},
-    store::{error::StoreError, private::Congested},
+    store::error::{Congested, StoreError},
 };
 
 pub(super) const DUPLICATE_KEY: u16 = 1062;
@@ -69,6 +69,11 @@ fn lacks_temporary_table(error: &Error) -> bool {
     matches!(number(error), Some(1 | 1004 | 1005 | TABLE_FULL))
 }
 
+/// The only reason for which this store limits requests.
+pub(super) fn congested() -> StoreError {
+    StoreError::throttled(Congested, Duration::ZERO)
+}
+
 /// Copies the failure of a batch for one of its calls.
 pub(super) fn copy(failure: &StoreError) -> StoreError {
     let cause = failure.to_string();
@@ -77,7 +82,7 @@ pub(super) fn copy(failure: &StoreError) -> StoreError {
         StoreError::Rejected(_) => StoreError::rejected(cause),
         StoreError::Unwritable(_) => StoreError::unwritable(cause),
         StoreError::Quarantined(left) => StoreError::Quarantined(*left),
-        StoreError::Throttled(_, retry_after) => StoreError::throttled(cause, *retry_after),
+        StoreError::Throttled(..) => congested(),
     }
 }
 
@@ -120,7 +125,7 @@ pub(super) fn of_connection(error: Error) -> StoreError {
         && let Some(cause) = cause.get_ref()
         && cause.is::<Congested>()
     {
-        return StoreError::throttled(Congested, Duration::ZERO);
+        return congested();
     }
 
     // rustls reports a rejected certificate as invalid data.

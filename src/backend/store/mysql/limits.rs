@@ -11,10 +11,7 @@ use tokio::{
 };
 
 use crate::{
-    backend::store::{
-        demand::Urgency,
-        error::{Result, StoreError},
-    },
+    backend::store::demand::Urgency,
     runtime::{Clock, Mutex},
 };
 
@@ -118,14 +115,12 @@ impl Limits {
         &'a self,
         key: &'a str,
         priority: Priority,
-    ) -> Result<(GeneralPermit<'a>, KeyGuard<'a>)> {
+    ) -> Option<(GeneralPermit<'a>, KeyGuard<'a>)> {
         let admission = async {
             let guard = self.lock_key(key).await;
             (self.general(priority).await, guard)
         };
-        let cause = "earlier writes of this client have not finished; the server is slow, \
-            or another session keeps the tables locked";
-        timeout(WRITE_WAIT, admission).await.map_err(|_| StoreError::unwritable(cause))
+        timeout(WRITE_WAIT, admission).await.ok()
     }
 
     async fn general(&self, priority: Priority) -> GeneralPermit<'_> {

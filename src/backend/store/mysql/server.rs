@@ -9,7 +9,7 @@ use super::{
     batch::{Members, Replies},
     denials::Denials,
     error,
-    limits::{self, Limits},
+    limits::{self, GeneralPermit, KeyGuard, Limits, Priority},
     monitor::Monitor,
     reads,
     role::Role,
@@ -43,6 +43,22 @@ impl Server {
             monitor: Monitor::default(),
             route,
             denials: Denials::default(),
+        }
+    }
+
+    /// Waits until an unbatched write may start.
+    pub(super) async fn admit_write<'a>(
+        &'a self,
+        key: &'a str,
+        priority: Priority,
+    ) -> Result<(GeneralPermit<'a>, KeyGuard<'a>)> {
+        match self.limits.write(key, priority).await {
+            Some(admission) => Ok(admission),
+            None if self.connections.is_congested() => Err(error::congested()),
+            None => Err(StoreError::unwritable(
+                "earlier writes of this client have not finished; the server is slow, \
+                 or another session keeps the tables locked",
+            )),
         }
     }
 

@@ -16,15 +16,7 @@ const MAX: &str = "test:max";
 
 fn acquire_fenced(owner: OwnerId) -> Operation {
     let (ttl_ms, idle_ms) = (ms(LONG), ms(LONGER));
-    Operation::Acquire {
-        key: Key::new(KEY),
-        owner,
-        ttl_ms,
-        idle_ms,
-        number: 0,
-        is_poll: false,
-        is_last: false,
-    }
+    Operation::Acquire { key: Key::new(KEY), owner, ttl_ms, idle_ms, number: 0, polling: None }
 }
 
 fn raise(owner: OwnerId, token: u64) -> Operation {
@@ -90,8 +82,7 @@ pub async fn missing_counter_resumes_above_the_high_water_mark(world: &impl Worl
         ttl_ms: ms(LONG),
         idle_ms: ms(LONGER),
         number: 2,
-        is_poll: false,
-        is_last: false,
+        polling: None,
     };
     assert_eq!(send(&link, retry).await, counted(72));
     assert_numbers(world, [Some(72), Some(72)]);

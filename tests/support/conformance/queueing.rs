@@ -34,8 +34,7 @@ pub(super) fn wait(owner: OwnerId, number: u32) -> Operation {
         ttl_ms: ms(LONG),
         idle_ms: 0,
         number,
-        is_poll: false,
-        is_last: false,
+        polling: None,
     }
 }
 
@@ -47,8 +46,7 @@ fn wait_fenced(owner: OwnerId, number: u32) -> Operation {
         ttl_ms: ms(LONG),
         idle_ms,
         number,
-        is_poll: false,
-        is_last: false,
+        polling: None,
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorumlock::{
     Answer, FencingToken, OwnerId,
-    internal::{Key, Link, Operation},
+    internal::{Key, Link, Operation, Polling},
 };
 
 use super::{
@@ -22,15 +22,7 @@ fn key() -> Key {
 }
 
 fn request(owner: OwnerId, ttl: Duration, idle_ms: u64, number: u32) -> Operation {
-    Operation::Acquire {
-        key: key(),
-        owner,
-        ttl_ms: ms(ttl),
-        idle_ms,
-        number,
-        is_poll: false,
-        is_last: false,
-    }
+    Operation::Acquire { key: key(), owner, ttl_ms: ms(ttl), idle_ms, number, polling: None }
 }
 
 fn read(owner: OwnerId, ttl: Duration) -> Operation {
@@ -53,8 +45,7 @@ fn poll(owner: OwnerId) -> Operation {
         ttl_ms: ms(LONG),
         idle_ms: 0,
         number: 0,
-        is_poll: true,
-        is_last: false,
+        polling: Some(Polling::Wait),
     }
 }
 

@@ -182,15 +182,8 @@ mod tests {
 
     fn acquire(marker_id: &AdmittedId) -> (Operation, Option<AdmittedId>) {
         let (key, owner) = (Key::new("k"), OwnerId::random());
-        let acquire = Operation::Acquire {
-            key,
-            owner,
-            ttl_ms: 1,
-            idle_ms: 0,
-            number: 0,
-            is_poll: false,
-            is_last: false,
-        };
+        let acquire =
+            Operation::Acquire { key, owner, ttl_ms: 1, idle_ms: 0, number: 0, polling: None };
         (acquire, Some(marker_id.clone()))
     }
 

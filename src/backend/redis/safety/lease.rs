@@ -28,7 +28,7 @@ use super::{
     votes::Votes,
 };
 use crate::{
-    backend::redis::protocol::Operation,
+    backend::redis::protocol::{Operation, Polling},
     runtime::Moment,
     types::{
         FencingToken, Key, LockParams, NodeFailure, OwnerId, TicketId, millis,
@@ -48,6 +48,17 @@ pub(crate) enum IfHeld {
     BreakTie,
     /// Refuse the request, and remove the queue entry of an earlier [`BreakTie`](Self::BreakTie).
     LeaveTie,
+}
+
+impl IfHeld {
+    const fn polling(self) -> Option<Polling> {
+        match self {
+            Self::Refuse | Self::Queue => None,
+            Self::Poll => Some(Polling::Wait),
+            Self::BreakTie => Some(Polling::BreakTie),
+            Self::LeaveTie => Some(Polling::LeaveTie),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,8 +125,7 @@ impl LeaseState {
             idle_ms: self.idle_ms(params),
             // A node only queues requests that have a sequence number.
             number: if waits { number } else { 0 },
-            is_poll: matches!(if_held, IfHeld::Poll | IfHeld::BreakTie | IfHeld::LeaveTie),
-            is_last: if_held == IfHeld::LeaveTie,
+            polling: if_held.polling(),
         };
         Some(Request { operation, stamp, vote: None })
     }

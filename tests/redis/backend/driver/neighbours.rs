@@ -82,15 +82,8 @@ async fn hands_over_to_the_connected_waiter(pattern: &str) {
     waiters.sort_unstable();
     for (link, owner) in [(&link, holder), (&closed, waiters[0]), (&link, waiters[1])] {
         let key = key.clone();
-        let acquire = Operation::Acquire {
-            key,
-            owner,
-            ttl_ms: 30_000,
-            idle_ms: 0,
-            number: 1,
-            is_poll: false,
-            is_last: false,
-        };
+        let acquire =
+            Operation::Acquire { key, owner, ttl_ms: 30_000, idle_ms: 0, number: 1, polling: None };
         link.call(&acquire, LIMIT).await.unwrap();
     }
     server.command(&["CLIENT", "KILL", "ID", &closed.id().client_id.unwrap().to_string()]);

@@ -18,7 +18,7 @@ use proptest::{
 };
 use quorumlock::{
     Answer, FencingToken, NodeFailure, OwnerId,
-    internal::{Key, Node, Operation, Outcome},
+    internal::{Key, Node, Operation, Outcome, Polling},
 };
 use tokio::{
     runtime::{Builder, Runtime},
@@ -256,8 +256,11 @@ impl TestOperation {
                     idle_ms,
                     number,
                     // One owner breaks ties, or polls.
-                    is_poll: owner == owners[0],
-                    is_last: idle_ms == 0,
+                    polling: (owner == owners[0]).then_some(match (number, idle_ms) {
+                        (0, _) => Polling::Wait,
+                        (_, 0) => Polling::LeaveTie,
+                        _ => Polling::BreakTie,
+                    }),
                 }
             }
             Self::Extend { key: name, owner, ttl_ms } => {

@@ -9,15 +9,7 @@ use crate::support::{Proxy, Server, admit::Admitted, eventually, timing::LIMIT};
 
 fn acquire(key: &str) -> Operation {
     let (key, owner) = (Key::new(key), OwnerId::random());
-    Operation::Acquire {
-        key,
-        owner,
-        ttl_ms: 30_000,
-        idle_ms: 0,
-        number: 0,
-        is_poll: false,
-        is_last: false,
-    }
+    Operation::Acquire { key, owner, ttl_ms: 30_000, idle_ms: 0, number: 0, polling: None }
 }
 
 // RESP has no request IDs, so after a lost reply the next one is matched to the previous request.

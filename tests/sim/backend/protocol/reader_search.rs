@@ -4,7 +4,7 @@
 
 use quorumlock::{
     Answer, FencingToken, OwnerId,
-    internal::{Key, Node, Operation},
+    internal::{Key, Node, Operation, Polling},
     sim::{LinkFaults, SimCluster},
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -56,20 +56,18 @@ impl Owner {
         let idle_ms = if rng.random() { 5_000 } else { 0 };
         match rng.random_range(0..10) {
             0..=4 if !self.is_holder => {
-                // A writer's request can offer its vote.
-                self.vote_until.take_if(|_| !self.is_reader);
                 self.requests += 1;
                 let number = if rng.random_ratio(2, 3) { self.requests } else { 0 };
-                let is_poll = number == 0 && rng.random_ratio(1, 4);
-                Operation::Acquire {
-                    key: self.key(),
-                    owner,
-                    ttl_ms,
-                    idle_ms,
-                    number,
-                    is_poll,
-                    is_last: false,
-                }
+                let polling = match (number, rng.random_range(0..8)) {
+                    (0, 0 | 1) => Some(Polling::Wait),
+                    (1.., 0 | 1) => Some(Polling::BreakTie),
+                    (1.., 2) => Some(Polling::LeaveTie),
+                    _ => None,
+                };
+                // Only a waiting writer's request can offer its vote.
+                let is_waiter = number > 0 && polling.is_none();
+                self.vote_until.take_if(|_| is_waiter && !self.is_reader);
+                Operation::Acquire { key: self.key(), owner, ttl_ms, idle_ms, number, polling }
             }
             0..=6 => {
                 self.is_holder = true;

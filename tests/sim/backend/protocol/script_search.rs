@@ -6,7 +6,7 @@
 
 use quorumlock::{
     FencingToken, OwnerId,
-    internal::{ExpectedMarker, FleetKeys, Key, Link, Node, Operation, SimLink},
+    internal::{ExpectedMarker, FleetKeys, Key, Link, Node, Operation, Polling, SimLink},
     sim::{LinkFaults, SimCluster},
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -38,25 +38,30 @@ enum Step {
     Release {
         has_marker_id: bool,
     },
+    /// A try's new request in a tie.
+    Tie(Polling),
     Refill,
     /// The lock's key expires.
     Expire,
 }
 
-const STEPS: [(Step, usize); 8] = [
+const STEPS: [(Step, usize); 10] = [
     (Step::Wait { is_connected: true }, 7),
     (Step::Wait { is_connected: false }, 1),
     (Step::Duplicate { age: 0 }, 3),
     (Step::Duplicate { age: 1 }, 1),
     (Step::Release { has_marker_id: false }, 5),
     (Step::Release { has_marker_id: true }, 1),
+    (Step::Tie(Polling::BreakTie), 2),
+    (Step::Tie(Polling::LeaveTie), 1),
     (Step::Refill, 1),
     (Step::Expire, 1),
 ];
 
 struct Owner {
     id: OwnerId,
-    requests: u32,
+    /// The kind of each request so far.
+    requests: Vec<Option<Polling>>,
     /// A holder sends no more requests as a waiter.
     is_holder: bool,
     /// An older request has run since the latest. The client ignores a hand-off to that request.
@@ -65,18 +70,24 @@ struct Owner {
 
 impl Owner {
     fn new(id: OwnerId) -> Self {
-        Self { id, requests: 0, is_holder: false, is_outdated: false }
+        Self { id, requests: Vec::new(), is_holder: false, is_outdated: false }
     }
 
-    fn request(&self, number: u32) -> Operation {
+    fn next_request(&mut self, polling: Option<Polling>) -> Operation {
+        self.requests.push(polling);
+        self.is_outdated = false;
+        self.request(self.requests.len())
+    }
+
+    /// Returns the request with this sequence number, or a try for 0.
+    fn request(&self, number: usize) -> Operation {
         Operation::Acquire {
             key: Key::new(KEY),
             owner: self.id,
             ttl_ms: TTL_MS,
             idle_ms: 0,
-            number,
-            is_poll: false,
-            is_last: false,
+            number: number.try_into().unwrap(),
+            polling: number.checked_sub(1).and_then(|index| self.requests[index]),
         }
     }
 }
@@ -105,9 +116,8 @@ async fn play(steps: &[(Step, usize)], denied: Option<&str>) -> Option<usize> {
         let (key, value) = (Key::new(KEY), Some(format!("{}@me", owner.id)));
         match step {
             Step::Wait { is_connected } if !owner.is_holder => {
-                (owner.requests, owner.is_outdated) = (owner.requests + 1, false);
                 counted.take_if(|counted| Some(&*counted) == value.as_ref());
-                let request = owner.request(owner.requests);
+                let request = owner.next_request(None);
                 if is_connected {
                     link.call(&request, LIMIT).await.unwrap();
                 } else {
@@ -115,9 +125,13 @@ async fn play(steps: &[(Step, usize)], denied: Option<&str>) -> Option<usize> {
                     sleep(Duration::from_millis(1)).await;
                 }
             }
-            Step::Duplicate { age } if owner.requests as usize > age => {
+            // A try never offers its vote, which therefore still counts.
+            Step::Tie(polling) if !owner.is_holder => {
+                link.call(&owner.next_request(Some(polling)), LIMIT).await.unwrap();
+            }
+            Step::Duplicate { age } if owner.requests.len() > age => {
                 owner.is_outdated |= age > 0;
-                let number = owner.requests - u32::try_from(age).unwrap();
+                let number = owner.requests.len() - age;
                 link.call(&owner.request(number), LIMIT).await.unwrap();
             }
             Step::Release { has_marker_id } if before == value => {
@@ -129,7 +143,7 @@ async fn play(steps: &[(Step, usize)], denied: Option<&str>) -> Option<usize> {
                 }
                 (*owner, counted) = (new_owner(rank, index + 1), None);
             }
-            Step::Refill if owner.requests > 0 => {
+            Step::Refill if !owner.requests.is_empty() => {
                 owner.is_holder = true;
                 let (owner, token) = (owner.id, FencingToken::new(0));
                 let refill = Operation::Refill { key, owner, ttl_ms: TTL_MS, idle_ms: 0, token };
@@ -139,7 +153,11 @@ async fn play(steps: &[(Step, usize)], denied: Option<&str>) -> Option<usize> {
                 cluster.delete_key(0, KEY);
                 counted = None;
             }
-            Step::Wait { .. } | Step::Duplicate { .. } | Step::Release { .. } | Step::Refill => {
+            Step::Wait { .. }
+            | Step::Tie(_)
+            | Step::Duplicate { .. }
+            | Step::Release { .. }
+            | Step::Refill => {
                 continue;
             }
         }
@@ -148,7 +166,8 @@ async fn play(steps: &[(Step, usize)], denied: Option<&str>) -> Option<usize> {
             return Some(index);
         }
         // The client never receives the reply to a duplicate, and a reservation is not a vote.
-        let is_own_grant = now == value && matches!(step, Step::Wait { .. } | Step::Refill);
+        let is_own_grant =
+            now == value && matches!(step, Step::Wait { .. } | Step::Tie(_) | Step::Refill);
         let is_ignored =
             |owner: &Owner| owner.is_outdated && now == Some(format!("{}@me", owner.id));
         let is_hand_off = now != before && now != value && !owners.iter().any(is_ignored);
@@ -203,7 +222,7 @@ async fn release_without_a_hand_off_keeps_the_queue() {
     let link = connect(&cluster).await;
     let holder = Owner::new(OwnerId::random());
     link.call(&holder.request(0), LIMIT).await.unwrap();
-    link.call(&Owner::new(OwnerId::random()).request(1), LIMIT).await.unwrap();
+    link.call(&Owner::new(OwnerId::random()).next_request(None), LIMIT).await.unwrap();
     let mut expected = cluster.keys(0);
     expected.remove(KEY).unwrap();
 

@@ -24,15 +24,7 @@ fn replies_parse_as_documented() {
     assert_eq!(answer("8 250/z x", &release), None);
     assert_eq!(answer("4 0 x", &ping), None);
     let (key, owner) = (Key::new("k"), OwnerId::random());
-    let fenced = Operation::Acquire {
-        key,
-        owner,
-        ttl_ms: 1,
-        idle_ms: 1,
-        number: 0,
-        is_poll: false,
-        is_last: false,
-    };
+    let fenced = Operation::Acquire { key, owner, ttl_ms: 1, idle_ms: 1, number: 0, polling: None };
     assert_eq!(answer("1 7 x", &fenced), Some(Answer::Counted(FencingToken::new(7))));
     assert_eq!(answer("6 7 x", &ping), None);
     assert_eq!(answer("1 7 x", &ping), None);
@@ -102,15 +94,8 @@ fn mismatched_line_fails_the_whole_batch() {
 #[test]
 fn grant_that_names_another_call_is_not_a_vote() {
     let (key, owner) = (Key::new("k"), OwnerId::random());
-    let acquire = Operation::Acquire {
-        key,
-        owner,
-        ttl_ms: 1,
-        idle_ms: 0,
-        number: 0,
-        is_poll: false,
-        is_last: false,
-    };
+    let acquire =
+        Operation::Acquire { key, owner, ttl_ms: 1, idle_ms: 0, number: 0, polling: None };
     let grant_to =
         |call_id| decode(Some(&format!("acquire 0 1 0 0 - {call_id}\n1 0 ")), 7, &acquire);
     assert_eq!(grant_to(7), Ok(Answer::Done));

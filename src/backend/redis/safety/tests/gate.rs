@@ -11,8 +11,7 @@ fn acquire(ttl_ms: u64) -> Operation {
         ttl_ms,
         idle_ms: 0,
         number: 0,
-        is_poll: false,
-        is_last: false,
+        polling: None,
     }
 }
 

@@ -50,22 +50,26 @@ pub(super) async fn break_tie(claim: &mut Claim, params: &LockParams, started: I
     let mut rivals: PerNode<Option<Rival>> = claim.votes.outcomes().map(|_| None).collect();
     let mut if_held = IfHeld::Refuse;
     let mut round = 0_u32;
+
+    // 1. Yield to a holder, and to an earlier caller.
     while may_win_tie(claim.votes.outcomes(), &mut rivals) {
+        // 2. Back off, and stop while there is still time to leave the queues.
         if round > 0 {
             sleep(TIE_BREAK.random_delay(round, &claim.quorum().random)).await;
         }
         let has_failure = claim.votes.outcomes().any(|node| matches!(node, NodeOutcome::Failed(_)));
+        let limit = time_limit(has_failure, round_trip, node_timeout);
         let time_to_leave = if if_held == IfHeld::BreakTie { round_trip } else { Duration::ZERO };
-        if started.elapsed().saturating_add(time_to_leave)
-            >= time_limit(has_failure, round_trip, node_timeout)
-        {
+        if started.elapsed().saturating_add(time_to_leave) >= limit {
             break;
         }
 
-        // A caller that may still yield must not be handed the votes that the oldest one needs.
+        // 3. Only the oldest caller queues. One that may still yield must not be handed its votes.
         if claim.votes.outcomes().filter_map(rival).all(|rival| rival.is_later) {
             if_held = IfHeld::BreakTie;
         }
+
+        // 4. Repeat the refused requests.
         tracing::debug!(lock = claim.key().as_str(), round, "retrying to break a tie");
         let refused = claim.votes.indices(|outcome| rival(outcome).is_some());
         let sent = Instant::now();
@@ -77,9 +81,8 @@ pub(super) async fn break_tie(claim: &mut Claim, params: &LockParams, started: I
         round = round.saturating_add(1);
     }
 
-    if_held == IfHeld::BreakTie
-        && !has_quorum(&rivals)
-        && leave_queues(claim, params, started).await
+    let may_be_handed_a_quorum = if_held == IfHeld::BreakTie && !has_quorum(&rivals);
+    may_be_handed_a_quorum && leave_queues(claim, params, started).await
 }
 
 /// Returns whether the caller has been handed a quorum since its last round. The others yield to any

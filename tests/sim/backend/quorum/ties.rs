@@ -151,8 +151,17 @@ async fn burst_across_regions_has_one_winner_and_leaves_no_key() {
 
 #[tokio::test(start_paused = true)]
 async fn stream_of_tries_skips_only_around_a_run() {
+    assert_eq!(needless_skips(None).await, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stream_of_tries_needs_no_queues() {
+    assert_eq!(needless_skips(Some("ZPOPMIN")).await, 0);
+}
+
+async fn needless_skips(denied: Option<&str>) -> usize {
     const ROUND_TRIP_MS: u64 = 80;
-    let (_cluster, lockers) = regions(ROUND_TRIP_MS, None).await;
+    let (_cluster, lockers) = regions(ROUND_TRIP_MS, denied).await;
     let calls = join_all((0..300).map(async |call: u64| {
         sleep(MS(call * 25 + call * 37 % 23)).await;
         let from = Instant::now();
@@ -167,8 +176,7 @@ async fn stream_of_tries_skips_only_around_a_run() {
         let mut runs = calls.iter().filter(|(.., has_run)| *has_run);
         runs.any(|(began, ended, _)| *began <= to && from <= *ended + MS(ROUND_TRIP_MS))
     };
-    let needless_skips = calls.iter().filter(|(from, to, _)| !overlaps_a_run(*from, *to)).count();
-    assert_eq!(needless_skips, 0);
+    calls.iter().filter(|(from, to, _)| !overlaps_a_run(*from, *to)).count()
 }
 
 #[tokio::test(start_paused = true)]

@@ -81,6 +81,7 @@ pub(crate) struct State {
     pub(crate) outage: Option<Fault>,
     /// Once set, every call fails until a probe has reached the store.
     pub(crate) needs_probe: bool,
+    pub(crate) probe_delay: Duration,
     /// Insertions fail, and the probe does not notice.
     pub(crate) is_over_quota: bool,
     /// The store's clock runs fast by this fraction.
@@ -382,6 +383,10 @@ impl Store for Model {
     async fn probe(&self, probe: &Probe) -> Result<Health> {
         let is_down = self.state().is_down;
         self.state().needs_probe &= is_down;
+        let delay = self.state().probe_delay;
+        if !delay.is_zero() {
+            sleep(delay).await;
+        }
         self.begin(None).await?;
         let longest = self.state().longest_ttl.max(probe.longest_ttl);
         self.state().longest_ttl = longest;

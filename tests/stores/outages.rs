@@ -418,3 +418,29 @@ async fn try_run_does_not_skip_work_behind_its_own_failed_release() {
     let work = locker.try_run("x", async |_| Ok::<_, quorumlock::RunError>(()));
     assert_eq!(join(work, recover).await.0, Ok(Some(())));
 }
+
+#[tokio::test(start_paused = true)]
+async fn late_probes_and_scratch_writes_leave_a_client_ready_while_its_writes_succeed() {
+    for probe_delay in [HOUR, Duration::ZERO] {
+        let model = Model::default();
+        let locker = patient(&model, SECS(3)).await;
+        let guard = locker.acquire("renewed").await.unwrap();
+        model.state().probe_delay = probe_delay;
+        model.state().failing = Some(("/pro", Fault::SlowRequest(HOUR)));
+        let check = async {
+            for _ in 0..300 {
+                sleep(MS(100)).await;
+                assert!(locker.is_ready(), "{locker:?}");
+            }
+            drop(guard);
+            sleep(SECS(15)).await;
+            assert!(!locker.is_ready());
+        };
+        // This name is as slow as the scratch key, and its failures cause the scratch writes.
+        let wanted = names("problem", 10);
+        tokio::select! {
+            _ = join_all(wanted.iter().map(|name| locker.acquire(name))) => unreachable!(),
+            () = check => {}
+        }
+    }
+}

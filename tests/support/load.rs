@@ -164,6 +164,10 @@ impl Load {
         self.take_outcomes()
     }
 
+    pub fn clients(&self) -> &[Locker] {
+        &self.clients
+    }
+
     pub fn lost_locks(&self) -> usize {
         self.held.iter().filter(|guard| guard.is_lost()).count()
     }

@@ -6,7 +6,11 @@ use std::{
     time::Duration,
 };
 
-use quorumlock::Locker;
+use futures::{
+    StreamExt,
+    stream::{select_all, unfold},
+};
+use quorumlock::{Locker, NodeState};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, copy},
     net::{TcpListener, TcpStream},
@@ -95,4 +99,25 @@ async fn service_recovers_from_a_long_spike() {
     let outcomes = load.offer(5, 4).await;
     assert!(outcomes.errors.is_empty() && outcomes.successes >= 15, "{outcomes:?}");
     assert_eq!(load.lost_locks(), 0);
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn overload_leaves_the_clients_ready() {
+    let server = used(MySql::start());
+    let mut load = slow_server(&server, HOUR).await;
+    let clients = load.clients().to_vec();
+    let watch = async {
+        let mut events = select_all(clients.iter().map(|client| {
+            unfold(client.node_events(), async |mut events| Some((events.next().await?, events)))
+                .boxed()
+        }));
+        while let Some(status) = events.next().await {
+            assert_eq!(status.state, NodeState::Voting);
+        }
+    };
+    tokio::select! {
+        outcomes = load.offer(100, 20) => assert!(outcomes.successes > 0),
+        () = watch => unreachable!(),
+    }
 }

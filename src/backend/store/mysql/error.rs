@@ -154,6 +154,11 @@ mod tests {
     use super::*;
 
     #[test]
+    fn congestion_of_a_batch_reaches_its_calls() {
+        assert!(copy(&of_connection(Error::Io(std::io::Error::other(Congested)))).is_congested());
+    }
+
+    #[test]
     fn login_without_rsa_names_both_remedies() {
         let cause = "RSA auth backend disabled; enable feature `mysql-rsa` or use TLS.";
         let error = of_connection(Error::Configuration(cause.into()));

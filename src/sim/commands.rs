@@ -1,4 +1,4 @@
-//! The Redis commands that the scripts call, on the keys of one simulated server.
+//! The Redis commands that the client and its scripts send, on the keys of one simulated server.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -6,10 +6,15 @@ use std::{
 };
 
 use super::master::{Data, Master};
-use crate::backend::redis::protocol::script::digest;
+use crate::backend::redis::{protocol::script::digest, wire};
 
 const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
+/// The writes that a full server refuses, unless their script has already written.
+const GROWING_WRITES: [&str; 4] = ["SET", "INCR", "ZADD", "HSET"];
+const OTHER_WRITES: [&str; 5] = ["DEL", "PEXPIRE", "ZPOPMIN", "ZREMRANGEBYLEX", "HDEL"];
+/// The number of keys that one page of a scan examines.
+const PAGE_SIZE: usize = 1_000;
 
 /// A successful reply.
 #[derive(Debug, PartialEq, Eq)]
@@ -21,6 +26,18 @@ pub(super) enum Value {
     List(Vec<Self>),
 }
 
+impl From<Value> for wire::Value {
+    fn from(value: Value) -> Self {
+        match value {
+            Value::Nil => Self::Nil,
+            Value::Ok => "OK".to_owned().into(),
+            Value::Integer(number) => Self::Integer(number),
+            Value::Text(text) => text.into(),
+            Value::List(values) => Self::List(values.into_iter().map(Self::from).collect()),
+        }
+    }
+}
+
 /// A reply, or the message of an error reply.
 pub(super) type CommandResult = Result<Value, String>;
 
@@ -30,6 +47,7 @@ pub(super) struct Context<'a> {
     pub(super) now: Duration,
     /// Publishes a message on a channel, and returns whether the channel has a subscriber.
     pub(super) publish: &'a mut dyn FnMut(&str, &str) -> bool,
+    pub(super) has_written: bool,
 }
 
 impl Context<'_> {
@@ -41,7 +59,9 @@ impl Context<'_> {
         let now = self.now;
         Ok(match *command {
             // These two stand in for functions of the Lua API.
-            ["ACL", "DRYRUN", name] => count(usize::from(!self.master.denied.contains(name))),
+            ["ACL", "DRYRUN", name] => {
+                count((!self.master.denied.contains(&name.to_uppercase())).into())
+            }
             ["DEBUG", "SHA1", text] => Value::Text(digest(text)),
             ["PING", text] => Value::Text(text.to_owned()),
             ["TIME"] => {
@@ -50,6 +70,8 @@ impl Context<'_> {
                 let micros = ms.rem_euclid(1_000).saturating_mul(1_000);
                 Value::List(vec![Value::Text(seconds.to_string()), Value::Text(micros.to_string())])
             }
+            ["CONFIG", "GET", "*append*"] => self.persistence(),
+            ["SCAN", cursor, ..] => self.scan(cursor),
             ["PUBLISH", channel, message] => count((self.publish)(channel, message).into()),
 
             ["EXISTS", ref keys @ ..] => {
@@ -68,6 +90,8 @@ impl Context<'_> {
                 let texts = keys.iter().map(|key| self.text(key).unwrap_or(None));
                 Value::List(texts.map(text_or_nil).collect())
             }
+            // The client probes for refused writes in this way, with a key that never exists.
+            ["SET", _, "", "XX"] => Value::Nil,
             ["SET", key, text, ref options @ ..] => self.set(key, text, options)?,
             ["INCR", key] => self.increment(key)?,
 
@@ -93,15 +117,45 @@ impl Context<'_> {
         })
     }
 
-    /// Fails if the ACL denies the command, or an injected error affects it.
-    fn check_allowed(&self, command: &[&str]) -> Result<(), String> {
-        if command.first().is_some_and(|name| self.master.denied.contains(*name)) {
+    /// Fails if the ACL denies the command, or the server's memory is too full for it.
+    fn check_allowed(&mut self, command: &[&str]) -> Result<(), String> {
+        let Some(name) = command.first() else { return Ok(()) };
+        if self.master.denied.contains(*name) {
             return Err("ERR The user executing the script can't run this command".to_owned());
         }
 
-        let Some(error) = &self.master.error else { return Ok(()) };
-        let is_spared = self.master.fails_with("OOM") && command.first() != Some(&"SET");
-        if is_spared { Ok(()) } else { Err(error.clone()) }
+        self.has_written |= OTHER_WRITES.contains(name);
+        match &self.master.error {
+            Some(full) if GROWING_WRITES.contains(name) && !self.has_written => Err(full.clone()),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn persistence(&self) -> Value {
+        let policy = self.master.fsync_policy();
+        let settings = [
+            ["appendonly", if policy.is_some() { "yes" } else { "no" }],
+            ["appendfsync", policy.unwrap_or("everysec")],
+            ["no-appendfsync-on-rewrite", "no"],
+        ];
+        Value::List(
+            settings.into_iter().flatten().map(|word| Value::Text(word.to_owned())).collect(),
+        )
+    }
+
+    /// Ignores the pattern, which the client applies again. A cursor is `>` and the last key examined.
+    fn scan(&self, cursor: &str) -> Value {
+        let after = cursor.strip_prefix('>');
+        let is_unread = |key: &&String| after.is_none_or(|after| key.as_str() > after);
+        let page: Vec<_> =
+            self.master.keys.keys().filter(is_unread).take(PAGE_SIZE).cloned().collect();
+
+        let has_more = page.last() < self.master.keys.keys().last();
+        let next = page.last().filter(|_| has_more).map_or("0".to_owned(), |key| format!(">{key}"));
+        Value::List(vec![
+            Value::Text(next),
+            Value::List(page.into_iter().map(Value::Text).collect()),
+        ])
     }
 
     /// Executes a hash command, treating a missing key as an empty hash. This is the fallback of

@@ -8,6 +8,7 @@ use super::{
     commands::{CommandResult, Context, Value},
     master::STEP,
 };
+use crate::backend::redis::wire;
 
 const SANDBOX: &str = include_str!("lua/sandbox.lua");
 
@@ -18,33 +19,36 @@ thread_local! {
 
 #[derive(Default)]
 struct Interpreter {
-    /// The compiled scripts, by the address of their source and their counter step.
-    compiled: BTreeMap<(usize, u64), Function>,
+    /// The compiled scripts, by their counter step and their source.
+    compiled: BTreeMap<u64, BTreeMap<String, Function>>,
     lua: Lua,
 }
 
 impl Interpreter {
-    fn compile(&mut self, source: &'static str, step: u64) -> mlua::Result<Function> {
-        let id = (source.as_ptr().addr(), step);
-        if let Some(script) = self.compiled.get(&id) {
+    fn compile(&mut self, source: &str, step: u64) -> mlua::Result<Function> {
+        // The lock scripts of all servers differ only in the comment on their first line.
+        let start = if source.starts_with("--") { source.find('\n') } else { None };
+        let source = source.get(start.unwrap_or(0)..).unwrap_or(source);
+        let compiled = self.compiled.entry(step).or_default();
+        if let Some(script) = compiled.get(source) {
             return Ok(script.clone());
         }
 
         // The step is the only part of a script that a simulation can change.
-        let source = source.replace(&format!(" {STEP}"), &format!(" {step}"));
-        let script: Function = self.lua.load(SANDBOX).call(source)?;
-        self.compiled.insert(id, script.clone());
+        let with_step = source.replace(&format!(" {STEP}"), &format!(" {step}"));
+        let script: Function = self.lua.load(SANDBOX).call(with_step)?;
+        compiled.insert(source.to_owned(), script.clone());
         Ok(script)
     }
 
-    /// Returns whether the script succeeded, and its result or error message.
+    /// Returns the script's result, or its error as a table with the field `err`.
     fn run(
         &mut self,
         context: &mut Context<'_>,
-        source: &'static str,
+        source: &str,
         keys: &[&str],
         arguments: &[&str],
-    ) -> mlua::Result<(bool, Vec<String>)> {
+    ) -> mlua::Result<mlua::Value> {
         let script = self.compile(source, context.master.step)?;
         let may_check_acl = !context.master.denied.contains("ACL");
 
@@ -58,28 +62,35 @@ impl Interpreter {
     }
 }
 
-/// Runs a script, and returns its result as a list of strings, or its error message.
-pub(super) fn eval_list(
-    context: &mut Context<'_>,
-    source: &'static str,
-    keys: &[&str],
-    arguments: &[&str],
-) -> Result<Vec<String>, String> {
-    match INTERPRETER.with_borrow_mut(|lua| lua.run(context, source, keys, arguments)) {
-        Ok((true, result)) => Ok(result),
-        Ok((false, message)) => Err(message.concat()),
-        Err(error) => Err(format!("ERR {error}")),
-    }
-}
-
-/// Runs a script that returns one string or number.
+/// Runs a script, and returns its reply or its error message.
 pub(super) fn eval(
     context: &mut Context<'_>,
-    source: &'static str,
+    source: &str,
     keys: &[&str],
     arguments: &[&str],
-) -> Result<String, String> {
-    eval_list(context, source, keys, arguments).map(|result| result.concat())
+) -> Result<wire::Value, String> {
+    let result = INTERPRETER.with_borrow_mut(|lua| lua.run(context, source, keys, arguments));
+    to_reply(&result.map_err(|error| format!("ERR {error}"))?)
+}
+
+/// Converts a script's result as Redis does.
+fn to_reply(result: &mlua::Value) -> Result<wire::Value, String> {
+    if let Some(table) = result.as_table() {
+        if let Ok(message) = table.raw_get("err") {
+            return Err(message);
+        }
+        if let Ok(status) = table.raw_get::<String>("ok") {
+            return Ok(status.into());
+        }
+        let values = table.sequence_values().flatten().map(|value| to_reply(&value));
+        return values.collect::<Result<_, _>>().map(wire::Value::List);
+    }
+
+    if let Some(text) = result.as_string() {
+        return Ok(text.to_string_lossy().into());
+    }
+    let number = if result.as_boolean() == Some(true) { Some(1) } else { result.as_i64() };
+    Ok(number.map_or(wire::Value::Nil, wire::Value::Integer))
 }
 
 /// Converts a reply as `redis.pcall` does.

@@ -4,7 +4,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use tokio::time::Instant;
 
-use super::wire::Reply;
+use super::messages::Reply;
 
 #[derive(Debug)]
 pub(super) struct Processor {

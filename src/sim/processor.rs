@@ -8,28 +8,17 @@ use std::mem;
 use tokio::time::Instant;
 
 use super::{
-    wire::{Delivery, Request},
+    messages::{Delivery, Request},
     world::State,
 };
-use crate::backend::redis::protocol::Operation;
 
 /// Redis reads up to 16 KiB from a connection in each pass.
 const COMMANDS_PER_TURN: usize = 64;
 
-/// The approximate number of arguments. A batch is cheaper than single requests.
+/// The number of arguments, including the command's name. A batch is cheaper than single requests.
 fn cost(request: &Request) -> usize {
-    const COMMAND: usize = 6;
-    const OPERATION: usize = 4;
-    match request {
-        Request::Call { operation: Operation::Ping { .. }, .. } | Request::Close => 2,
-        Request::Call { .. } | Request::Hello { .. } | Request::Mark { .. } => COMMAND + OPERATION,
-        Request::Batch { operations, .. } => {
-            operations.len().saturating_mul(OPERATION).saturating_add(COMMAND)
-        }
-        Request::Holder { .. } => OPERATION,
-        Request::ReadKeys { read, .. } => read.keys.len().saturating_add(COMMAND),
-        Request::Inspect { .. } => 3 * COMMAND,
-    }
+    let Request::Command(command) = request else { return 2 };
+    command.arguments.iter().count().saturating_add(1)
 }
 
 impl State {
@@ -94,7 +83,7 @@ impl State {
             && let Some(connection) = self.connections.get_mut(&id)
             && let Some((number, request)) = connection.unread.pop_front()
         {
-            self.handle_request(id, number, request);
+            self.handle_request(id, number, &request);
         }
         self.start_command(node);
     }

@@ -2,20 +2,10 @@
 
 use std::time::Duration;
 
-use fred::types::Value;
 use tokio::time::Instant;
 
-use super::wire::Request;
-use crate::{
-    backend::redis::{
-        protocol::{read_keys, script::Script},
-        transport::request::Encoder,
-    },
-    types::Key,
-};
+use super::messages::Request;
 
-/// The length of a digest or a `run_id`.
-const ID_LENGTH: usize = 40;
 /// The approximate size of the RESP framing of one argument.
 const FRAMING: usize = 8;
 
@@ -41,30 +31,7 @@ impl Uplink {
     }
 }
 
-/// Returns the size of the lock operations, reads or lock script in a request. Other commands are free.
 fn size(request: &Request) -> usize {
-    let id = "0".repeat(ID_LENGTH);
-    let encoder = Encoder { digest: &id, channel: None, is_mirrored: false };
-
-    let arguments = match request {
-        Request::Call { operation, marker_id, .. } => {
-            encoder.request(1, operation, marker_id).map(|(_, arguments)| arguments)
-        }
-        Request::Batch { operations, marker_id, .. } => encoder.lock_call(1, operations, marker_id),
-        Request::Inspect { scope, .. } if scope.scripts => {
-            Some(vec![Value::from(Script::Lock.text_for(&id))])
-        }
-        Request::Holder { key, .. } => {
-            Some(["PTTL", key.as_str(), "GET", key.as_str()].map(Value::from).into())
-        }
-        Request::ReadKeys { read, .. } => {
-            let keys = read.keys.iter().map(Key::as_str);
-            Some(keys.chain([read_keys::script()]).map(Value::from).collect())
-        }
-        Request::Inspect { .. } | Request::Hello { .. } | Request::Mark { .. } | Request::Close => {
-            None
-        }
-    };
-    let lengths = arguments.iter().flatten().map(|value| value.as_bytes().map_or(0, <[u8]>::len));
-    lengths.map(|length| length.saturating_add(FRAMING)).sum()
+    let Request::Command(command) = request else { return 0 };
+    command.arguments.iter().map(|argument| argument.len().saturating_add(FRAMING)).sum()
 }

@@ -3,6 +3,8 @@
 mod by_owner;
 pub(crate) mod protocol;
 pub(crate) mod safety;
+pub(crate) mod wire;
+pub(crate) mod link;
 pub(crate) mod transport;
 pub(crate) mod admission;
 pub(crate) mod driver;

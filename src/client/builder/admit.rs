@@ -63,11 +63,12 @@ impl LockerBuilder {
 
         match select_backend(&self.servers).map_err(ConnectError::from)? {
             BackendKind::Redis => {
-                let nodes = self.redis_nodes()?;
+                let remotes = self.remotes()?;
                 if let Some(count) = self.shard_count().map_err(ConnectError::from)? {
-                    let shards = self.shard_fleets(nodes, count, &identity);
+                    let shards = self.shard_fleets(remotes, count, &identity);
                     return admit_shards::prepare(shards, ttl).boxed().await;
                 }
+                let nodes = super::start::into_nodes(remotes);
                 let fleet = self.fleet(&nodes, &identity);
                 prepare_redis(nodes, fleet, ttl, Clock::System, RandomSource::System).boxed().await
             }

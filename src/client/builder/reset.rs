@@ -61,7 +61,7 @@ impl LockerBuilder {
             return Err(OptionsError::Unsupported { name: "a fleet reset", backend }.into());
         }
 
-        let nodes = self.redis_nodes()?;
+        let nodes = super::start::into_nodes(self.remotes()?);
         Ok(NodeList { fleet: self.fleet(&nodes, &identity::of_process()), nodes })
     }
 }

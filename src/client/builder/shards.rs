@@ -5,10 +5,11 @@ use std::sync::Arc;
 use super::LockerBuilder;
 use crate::{
     backend::redis::{
+        link::RedisNode,
         protocol::shard::Shard,
         safety::admission::Fleet,
         sharded::{Sharded, routing::prefix_of},
-        transport::RedisNode,
+        transport::Remote,
     },
     client::locker::Locker,
     runtime::Environment,
@@ -27,10 +28,10 @@ impl LockerBuilder {
         Ok(count)
     }
 
-    /// Splits the Cluster's node, from [`redis_nodes`](Self::redis_nodes), into `count` fleets.
+    /// Splits the Cluster's node, from [`remotes`](Self::remotes), into `count` fleets.
     pub(super) fn shard_fleets(
         &self,
-        cluster: Vec<RedisNode>,
+        cluster: Vec<Remote>,
         count: usize,
         identity: &str,
     ) -> Vec<(RedisNode, Fleet)> {
@@ -43,12 +44,12 @@ impl LockerBuilder {
             shard: Some(shard),
             ..self.fleet_with_prefix(vec![name.clone()], prefix, identity)
         });
-        nodes.zip(fleets).collect()
+        nodes.map(Remote::into_node).zip(fleets).collect()
     }
 
     pub(super) fn start_sharded(
         mut self,
-        cluster: Vec<RedisNode>,
+        cluster: Vec<Remote>,
         count: usize,
         environment: Environment,
     ) -> Result<Locker, ConnectError> {

@@ -1,6 +1,6 @@
 -- Compiles a script in an environment like that of Redis 7.0, and returns a function that runs it.
 -- That function takes `execute`, which runs one command, the script's keys and arguments, and whether to provide
--- `acl_check_cmd`, which Redis 6 lacks. It returns whether the script succeeded, and its result or error as a list.
+-- `acl_check_cmd`, which Redis 6 lacks. It returns the script's result, or its error as an error reply.
 local script = assert(loadstring(..., '@user_script'))
 local server = {}
 
@@ -42,5 +42,8 @@ return function(execute, keys, arguments, may_check_acl)
   server.acl_check_cmd = may_check_acl and acl_check_cmd or nil
   server.pcall, globals.KEYS, globals.ARGV = execute, keys, arguments
   local ok, result = unwrap(pcall(script))
-  return ok, type(result) == 'table' and result or {result}
+  if not ok then
+    return {err = tostring(result)}
+  end
+  return result
 end

@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use fred::rustls::{ClientConfig, client::Resumption};
+use rustls::{ClientConfig, client::Resumption};
 use tracing::dispatcher::set_default;
 
 use crate::runtime::{Mutex, spawn::current_dispatch};

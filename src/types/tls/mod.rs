@@ -4,7 +4,7 @@ pub(crate) mod files;
 
 use std::{fmt, path::PathBuf, sync::Arc};
 
-use fred::rustls::{
+use rustls::{
     ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
     client::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},

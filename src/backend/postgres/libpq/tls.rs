@@ -16,7 +16,7 @@ use {
         files::{LiveConfig, Pem, Pems, Source},
         read_identity, system_roots,
     },
-    fred::rustls::{ClientConfig, RootCertStore},
+    rustls::{ClientConfig, RootCertStore},
 };
 
 use super::RootSource;

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use fred::rustls::{
+use rustls::{
     CertificateError, ClientConfig, DEFAULT_VERSIONS, DigitallySignedStruct, Error, RootCertStore,
     SignatureScheme,
     client::{

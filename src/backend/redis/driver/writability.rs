@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::{
     backend::{
-        redis::{protocol::Operation, transport::write_refusal},
+        redis::{link::write_refusal, protocol::Operation},
         status::NodeState,
     },
     runtime::due_after,

@@ -8,7 +8,7 @@ use super::admit;
 use crate::{
     backend::{
         admit::{AdmitError, FleetAdmission},
-        redis::{protocol::Node, safety::admission::Fleet, transport::RedisNode},
+        redis::{link::RedisNode, protocol::Node, safety::admission::Fleet},
     },
     runtime::{Clock, RandomSource},
     types::NodeFailure,

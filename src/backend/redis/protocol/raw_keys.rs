@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use fred::util::redis_keyslot;
+use redis_protocol::redis_keyslot;
 
 use super::{marker::FleetKeys, readers::CLOSED};
 use crate::{

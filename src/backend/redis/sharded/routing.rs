@@ -1,7 +1,7 @@
 //! Maps lock names to shards, and shards to key prefixes. Both are a stored format, which
 //! `LockerBuilder::key_prefix` documents.
 
-use fred::util::redis_keyslot;
+use redis_protocol::redis_keyslot;
 
 use crate::{backend::redis::protocol::shard::Shard, types::retention::lock_of};
 

@@ -8,17 +8,13 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::{
     runtime::Handle,
-    sync::Notify,
     time::{Instant, timeout},
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{
-    connector::Connector,
-    socket::{Purpose, Socket, UNBOUNDED, request, while_open},
-};
+use super::adapter::{Connector, Purpose, Socket, while_open};
 use crate::{
-    backend::redis::protocol::Inspection,
+    backend::redis::{link::Disconnector, protocol::Inspection},
     runtime::{Mutex, Spawner},
 };
 
@@ -69,10 +65,10 @@ impl Address {
         Self { connector, history, check: Mutex::default() }
     }
 
-    /// Notifies `has_moved` if the address turns out to lead to another master than `server`.
+    /// Ends the connection if the address turns out to lead to another master than `server`.
     ///
     /// The check runs in the background, because renewals can be waiting for the inspection.
-    pub(super) fn follow(&self, server: &Inspection, has_moved: Arc<Notify>) {
+    pub(super) fn follow(&self, server: &Inspection, disconnector: Disconnector) {
         let mut check = self.check.lock();
         let is_checking = check.as_ref().is_some_and(|task| !task.is_finished());
         if !self.history.lock().needs_check(server, Instant::now()) || is_checking {
@@ -84,7 +80,7 @@ impl Address {
         let task = Spawner::new(Handle::current()).spawn(async move {
             let current = timeout(connector.timeout, Box::pin(inspect(&connector))).await;
             if current.ok().flatten().is_some_and(|current| replaces(&current, &server)) {
-                has_moved.notify_one();
+                disconnector.send("the address has moved to a new master").ok();
             }
         });
         *check = Some(AbortOnDropHandle::new(task));
@@ -103,8 +99,8 @@ fn replaces(current: &Inspection, server: &Inspection) -> bool {
 
 async fn inspect(connector: &Arc<Connector>) -> Option<Inspection> {
     let Socket { client, mut task } = connector.open(&[], Purpose::Data).await.ok()?;
-    let info = while_open(&mut task, request(&client, "INFO", &[], UNBOUNDED)).await.ok()?;
-    Some(Inspection::parse(&info.as_str()?, None))
+    let info = while_open(&mut task, client.request("INFO", &[])).await.ok()?;
+    Some(Inspection::parse(&info.as_text()?, None))
 }
 
 #[cfg(test)]

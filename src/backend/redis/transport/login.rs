@@ -6,13 +6,11 @@
 
 use std::sync::Arc;
 
-use fred::{clients::Client, interfaces::ClientLike};
 use tokio::time::timeout;
 
 use super::{
-    connector::Connector,
-    route::Route,
-    socket::{Purpose, Socket, UNBOUNDED, request, while_open},
+    adapter::{Client, Connector, Purpose, Socket, while_open},
+    host_port::HostPort,
 };
 use crate::{
     backend::{redis::protocol::Inspection, relogin::Relogins},
@@ -37,7 +35,7 @@ impl Login {
     pub(super) async fn is_outdated(
         &self,
         client: &Client,
-        route: &Route,
+        addresses: impl FnOnce() -> Vec<HostPort>,
         inspection: &Result<Inspection, NodeFailure>,
     ) -> bool {
         let is_denied = match inspection {
@@ -48,22 +46,21 @@ impl Login {
             return false;
         }
 
-        timeout(self.connector.timeout, self.has_successor(client, route)).await == Ok(true)
+        timeout(self.connector.timeout, self.has_successor(client, addresses())).await == Ok(true)
     }
 
-    async fn has_successor(&self, client: &Client, route: &Route) -> bool {
-        let mut servers = route.addresses();
+    async fn has_successor(&self, client: &Client, mut servers: Vec<HostPort>) -> bool {
         if servers.is_empty() {
-            servers = self.connector.servers().hosts();
+            servers = self.connector.seeds();
         }
         let Some(server) = servers.first() else { return false };
         let Ok(Some(current)) = self.connector.credentials(server).await else { return false };
-        if current.username == client.client_config().username {
+        if current.username == client.username() {
             return false;
         }
 
         let opened = self.connector.open_any(&servers, Purpose::Data, Some(&current)).await;
         let Ok(Socket { client, mut task }) = opened else { return false };
-        while_open(&mut task, request(&client, "INFO", &[], UNBOUNDED)).await.is_ok()
+        while_open(&mut task, client.request("INFO", &[])).await.is_ok()
     }
 }

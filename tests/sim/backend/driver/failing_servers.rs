@@ -101,7 +101,7 @@ async fn rejected_first_attempts_cause_no_inspections() {
         assert!(locker.try_acquire("r").await.unwrap_err().to_string().contains(OOM));
         sleep(MS(10)).await;
     }
-    assert!(cluster.take_trace().matches("Inspect {").count() <= 1);
+    assert!(cluster.take_trace().matches("Command(INFO)").count() <= 1);
 }
 
 #[tokio::test(start_paused = true)]

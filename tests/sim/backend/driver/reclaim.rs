@@ -276,7 +276,7 @@ async fn release_hands_nothing_to_a_waiter_from_before_the_quarantine() {
     guard.release().await.unwrap();
     sleep(MS(1)).await;
     let trace = cluster.take_trace();
-    assert!(!trace.contains("HandedOver") && !waits.is_finished(), "{trace}");
+    assert!(!trace.contains("Pushed") && !waits.is_finished(), "{trace}");
 }
 
 /// Lets an acquisition fail, and with it the inspection that follows.

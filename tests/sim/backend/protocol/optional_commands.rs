@@ -56,7 +56,7 @@ async fn waiter_that_gave_up_receives_no_hand_off() {
         sleep(Duration::from_millis(100)).await;
         cluster.start_trace();
         guard.release().await.unwrap();
-        assert!(!cluster.take_trace().contains("HandedOver"), "{denied}");
+        assert!(!cluster.take_trace().contains("Pushed"), "{denied}");
         assert!(!cluster.keys(0).contains_key("quorumlock:lock:r"), "{denied}");
     }
 }

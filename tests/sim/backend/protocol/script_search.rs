@@ -6,7 +6,7 @@
 
 use quorumlock::{
     FencingToken, OwnerId,
-    internal::{ExpectedMarker, FleetKeys, Key, Link, Node, Operation, Polling, SimLink},
+    internal::{ExpectedMarker, FleetKeys, Key, Link, Node, Operation, Polling, RedisLink},
     sim::{LinkFaults, SimCluster},
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -92,7 +92,7 @@ impl Owner {
     }
 }
 
-async fn connect(cluster: &SimCluster) -> Admitted<SimLink> {
+async fn connect(cluster: &SimCluster) -> Admitted<RedisLink> {
     let client = cluster.client();
     client.set_link(0, LinkFaults::latency(0, 0));
     let link = client.nodes(LIMIT)[0].connect(&[]).await.unwrap();

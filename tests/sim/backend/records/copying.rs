@@ -133,10 +133,10 @@ async fn each_node_is_scanned_once_even_if_the_copying_client_dies() {
             until(|| {
                 trace += &cluster.take_trace();
                 cluster.start_trace();
-                trace.matches(" scans n1").count() >= 5
+                scans(&trace, " → n1 ") >= 5
             })
             .await;
-            let copier = (0..6).find(|id| trace.contains(&format!("c{id} scans"))).unwrap();
+            let copier = (0..6).find(|id| scans(&trace, &format!("c{id} → ")) > 0).unwrap();
             clients[copier].0.kill();
             survivor = (copier + 1) % 6;
         }
@@ -145,7 +145,7 @@ async fn each_node_is_scanned_once_even_if_the_copying_client_dies() {
         sleep(MS(30_000)).await;
         trace += &cluster.take_trace();
         for node in 0..3 {
-            let pages = trace.matches(&format!(" scans n{node}")).count();
+            let pages = scans(&trace, &format!(" → n{node} "));
             assert!((10..=12).contains(&pages), "{pages} pages on node {node}");
         }
     }
@@ -269,4 +269,9 @@ async fn shutdown_waits_neither_for_an_idle_future_nor_for_a_node_that_it_never_
     until(|| cluster.keys(0).contains_key(LOCK)).await;
     assert_eq!(timeout(MS(1_000), locker.shutdown()).await.unwrap().unanswered, []);
     assert!(!(0..2).any(|node| cluster.keys(node).contains_key(LOCK)));
+}
+
+/// Counts the pages of scans that a trace shows on the given way.
+fn scans(trace: &str, way: &str) -> usize {
+    trace.lines().filter(|line| line.contains(way) && line.contains("Command(SCAN ")).count()
 }

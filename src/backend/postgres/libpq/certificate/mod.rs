@@ -9,7 +9,7 @@
 
 mod names;
 
-use fred::rustls::{
+use rustls::{
     CertificateError, Error, RootCertStore,
     client::{verify_server_cert_signed_by_trust_anchor, verify_server_name},
 };

@@ -10,12 +10,12 @@ use crate::{
     backend::{
         interface::RecordKind,
         redis::{
+            link::RedisNode,
             protocol::{
                 ExpectedMarker, FleetKeys, Inspection, InspectionScope, Link, Marker, Node,
                 Operation, admin::Admin, raw_keys::is_own_value,
             },
             safety::admission::refusal::check_server,
-            transport::RedisNode,
         },
     },
     types::{ErrorCode, NodeFailure, NodeName, millis},

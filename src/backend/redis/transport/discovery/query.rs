@@ -2,27 +2,20 @@
 
 use std::{sync::Arc, time::Duration};
 
-use fred::{
-    clients::Client,
-    types::{
-        FromValue, Value,
-        config::{Server, ServerConfig},
-    },
-};
 use tokio::time::Instant;
 
 use super::{
     peers::REFRESH,
-    report::{Fields, Report, address_in},
+    report::{Report, address_in},
 };
 use crate::{
     backend::redis::{
         protocol::server_info::info_field,
         transport::{
-            connector::Connector,
-            reply::unreachable,
-            socket::{MAX_IDLE, Purpose, Socket, UNBOUNDED, request, while_open},
+            adapter::{Client, Connector, MAX_IDLE, Purpose, Socket, while_open},
+            host_port::HostPort,
         },
+        wire::{Value, failure::unreachable},
     },
     types::{ErrorCode, GenericError, NodeFailure},
 };
@@ -54,7 +47,7 @@ impl PeerConnection {
 /// A sentinel's ID and its list of other sentinels, which change rarely.
 pub(super) struct Roster {
     run_id: String,
-    others: Vec<Server>,
+    others: Vec<HostPort>,
     read_at: Instant,
 }
 
@@ -63,8 +56,8 @@ impl Querier {
     /// fails.
     pub(super) async fn query(
         &self,
-        address: &Server,
-        addresses: impl FnOnce() -> Vec<Server>,
+        address: &HostPort,
+        addresses: impl FnOnce() -> Vec<HostPort>,
         idle: Option<PeerConnection>,
     ) -> Result<(PeerConnection, Report), NodeFailure> {
         if let Some(connection) = idle
@@ -78,7 +71,7 @@ impl Querier {
     }
 
     /// Returns the failure of a query that has not ended within the timeout.
-    pub(super) fn timed_out(&self, address: &Server) -> NodeFailure {
+    pub(super) fn timed_out(&self, address: &HostPort) -> NodeFailure {
         let slow_lookup = self.connector.slow_lookup(std::slice::from_ref(address), self.timeout);
         slow_lookup.unwrap_or(NodeFailure::Timeout { after: self.timeout })
     }
@@ -86,7 +79,7 @@ impl Querier {
     async fn query_over(
         &self,
         mut connection: PeerConnection,
-        address: &Server,
+        address: &HostPort,
     ) -> Result<(PeerConnection, Report), NodeFailure> {
         let PeerConnection { socket: Socket { client, task }, roster, last_used } = &mut connection;
         *last_used = Instant::now();
@@ -99,15 +92,15 @@ impl Querier {
         &self,
         client: &Client,
         roster: &mut Option<Roster>,
-        address: &Server,
+        address: &HostPort,
     ) -> Result<Report, NodeFailure> {
-        if let ServerConfig::Sentinel { service_name, .. } = self.connector.servers() {
+        if let Some(service_name) = self.connector.sentinel_service() {
             return query_sentinel(client, service_name, roster)
                 .await
                 .map_err(|failure| explain(failure, service_name));
         }
 
-        let nodes: String = read(client, "CLUSTER", &["NODES"]).await?;
+        let nodes = read(client, "CLUSTER", &["NODES"], Value::to_text).await?;
         Report::of_cluster(&nodes, &self.slots, address, self.connector.uses_tls())
             .ok_or_else(|| unreachable("CLUSTER NODES lists no master for the locks' slot"))
     }
@@ -134,7 +127,7 @@ async fn query_sentinel(
 ) -> Result<Report, NodeFailure> {
     let master_args = ["MASTER", service];
     let (fields, mut roster) = futures::try_join!(
-        read::<Fields>(client, "SENTINEL", &master_args),
+        read(client, "SENTINEL", &master_args, Value::to_fields),
         take_or_read_roster(client, service, cached)
     )?;
 
@@ -176,32 +169,42 @@ async fn query_during_failover(
     service: &str,
     sentinel_id: &str,
 ) -> Result<Report, NodeFailure> {
-    let (host, port): (String, u16) =
-        read(client, "SENTINEL", &["GET-MASTER-ADDR-BY-NAME", service]).await?;
+    let address =
+        read(client, "SENTINEL", &["GET-MASTER-ADDR-BY-NAME", service], to_address).await?;
     // Read the fields after the address, so that their epoch is not older than it. The epoch can be
     // newer, but no later round confirms such a pair.
-    let fields: Fields = read(client, "SENTINEL", &["MASTER", service]).await?;
+    let fields = read(client, "SENTINEL", &["MASTER", service], Value::to_fields).await?;
 
-    Report::of_sentinel(sentinel_id, &fields, Some(Server::new(host, port)))
+    Report::of_sentinel(sentinel_id, &fields, Some(address))
         .ok_or_else(|| unreachable("the sentinel reports no master"))
 }
 
 async fn read_roster(client: &Client, service: &str) -> Result<Roster, NodeFailure> {
     let list = ["SENTINELS", service];
-    let (info, others): (String, Value) =
-        futures::try_join!(read(client, "INFO", &["server"]), read(client, "SENTINEL", &list))?;
+    let (info, others) = futures::try_join!(
+        read(client, "INFO", &["server"], Value::to_text),
+        read(client, "SENTINEL", &list, to_addresses)
+    )?;
 
     let run_id = info_field(&info, "run_id").ok_or_else(|| unreachable("INFO has no run_id"))?;
-    let others =
-        others.into_array().into_iter().filter_map(|other| address_in(&other.convert().ok()?));
-    Ok(Roster { run_id: run_id.to_owned(), others: others.collect(), read_at: Instant::now() })
+    Ok(Roster { run_id: run_id.to_owned(), others, read_at: Instant::now() })
 }
 
-async fn read<T: FromValue>(
+fn to_address(reply: &Value) -> Option<HostPort> {
+    let [host, port] = reply.as_list()? else { return None };
+    Some(HostPort::new(host.to_text()?, port.as_integer()?.try_into().ok()?))
+}
+
+fn to_addresses(sentinels: &Value) -> Option<Vec<HostPort>> {
+    Some(sentinels.as_list()?.iter().filter_map(|other| address_in(&other.to_fields()?)).collect())
+}
+
+async fn read<T>(
     client: &Client,
     command: &'static str,
     args: &[&str],
+    parse: fn(&Value) -> Option<T>,
 ) -> Result<T, NodeFailure> {
-    let reply = request(client, command, args, UNBOUNDED).await?;
-    reply.convert().map_err(|_| unreachable(&format!("unexpected reply to {command}")))
+    let reply = client.request(command, args).await?;
+    parse(&reply).ok_or_else(|| unreachable(&format!("unexpected reply to {command}")))
 }

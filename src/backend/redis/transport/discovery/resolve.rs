@@ -20,9 +20,8 @@
 
 use std::collections::BTreeSet;
 
-use fred::types::config::Server;
-
 use super::report::{Master, Report, Topology};
+use crate::backend::redis::transport::host_port::HostPort;
 
 /// The reports on which one round decides the master of one shard.
 pub(super) struct Evidence<'a> {
@@ -48,7 +47,7 @@ impl<'a> Evidence<'a> {
     }
 
     /// The IDs and addresses of the replicas of the shard's master, with repetitions.
-    pub(super) fn replicas(&self) -> impl Iterator<Item = (&'a String, &'a Server)> {
+    pub(super) fn replicas(&self) -> impl Iterator<Item = (&'a String, &'a HostPort)> {
         self.latest.iter().filter_map(|report| report.of(self.shard)).flat_map(|of| &of.replicas)
     }
 

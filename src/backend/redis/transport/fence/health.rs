@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tokio::time::Instant;
 
-use crate::backend::redis::transport::socket::MAX_IDLE;
+use crate::backend::redis::transport::adapter::MAX_IDLE;
 
 pub(super) struct Health {
     last_reply: Instant,

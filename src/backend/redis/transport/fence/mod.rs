@@ -27,7 +27,7 @@ use self::{
     call::{Call, Evaluate},
     router::Router,
 };
-use super::{ConnectOptions, Endpoint, RedisNode};
+use super::{ConnectOptions, Endpoint, Remote};
 #[cfg(feature = "rustls")]
 use crate::types::tls::TlsOptions;
 use crate::{
@@ -175,7 +175,7 @@ impl Settings {
         // started it, so that the call can report the cause.
         let timeout = self.timeout.clamp(DEFAULT_TIMEOUT, MAX_CONNECT_TIMEOUT).mul_f64(0.8);
         let options = ConnectOptions { timeout, ..self.options.clone() };
-        let node = RedisNode::single(Endpoint::parse(&self.url)?, &options, "")?;
+        let node = Remote::single(Endpoint::parse(&self.url)?, &options, "")?;
         Ok(Router::new(node, self.timeout))
     }
 }

@@ -170,7 +170,7 @@ async fn long_pause_loses_the_lock_and_recreates_no_key() {
             assert_eq!(holders(&cluster), [0; 0]);
             let trace = cluster.take_trace();
             for node in 0..3 {
-                for operation in ["Extend", "Acquire"] {
+                for operation in ["extend", "acquire"] {
                     assert_eq!(sent(&trace, 0, node, operation), [0; 0], "{trace}");
                 }
             }
@@ -199,7 +199,7 @@ async fn pause_during_repair_recreates_no_key() {
         let trace = cluster.take_trace();
         assert!(has_token(&guard));
         assert_eq!(holders(&cluster), [0; 0], "after {yields} yields");
-        assert_eq!(sent(&trace, 0, 0, "Acquire"), [0; 0], "after {yields} yields: {trace}");
+        assert_eq!(sent(&trace, 0, 0, "acquire"), [0; 0], "after {yields} yields: {trace}");
     }
 }
 
@@ -236,7 +236,7 @@ async fn renewal_retries_accelerate_until_expiry() {
     partition(&client, 1);
     cluster.start_trace();
     guard.lost().await;
-    let tries = sent(&cluster.take_trace(), 0, 2, "Extend");
+    let tries = sent(&cluster.take_trace(), 0, 2, "extend");
     assert_eq!(tries.first(), Some(&1_100));
     let gaps: Vec<u64> = tries.windows(2).map(|pair| pair[1] - pair[0]).collect();
     // The first attempt waits for the node timeout. The retry delay is a quarter of the remaining

@@ -4,8 +4,8 @@
 
 use std::{collections::HashSet, env, fs, time::Duration};
 
-use fred::rustls::client::danger::ServerCertVerifier;
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rustls::client::danger::ServerCertVerifier;
 use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::{

@@ -3,14 +3,13 @@
 //! The Cluster redirects them itself, so this needs no quorum on any master. A new client therefore
 //! reaches the other masters while one is down.
 
-use fred::types::config::Server;
-
 use super::{Peers, Topology};
+use crate::backend::redis::transport::host_port::HostPort;
 
 /// One node's view of its Cluster.
 pub(crate) struct ClusterView {
     /// The address at which the node has replied.
-    pub(crate) sender: Server,
+    pub(crate) sender: HostPort,
     topology: Topology,
 }
 
@@ -21,7 +20,7 @@ impl ClusterView {
 
     /// Returns the addresses of the node at `address`, in the order to try them. A redirection names
     /// either its IP address or its host name, but only the other may work.
-    pub(crate) fn addresses(&self, address: &Server) -> Vec<Server> {
+    pub(crate) fn addresses(&self, address: &HostPort) -> Vec<HostPort> {
         for (preferred, fallback) in &self.topology.fallbacks {
             if preferred == address || fallback == address {
                 return vec![preferred.clone(), fallback.clone()];

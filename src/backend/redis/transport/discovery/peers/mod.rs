@@ -22,7 +22,6 @@ use std::{
     time::Duration,
 };
 
-use fred::types::config::Server;
 use tokio::time::Instant;
 
 pub(crate) use self::cluster_view::ClusterView;
@@ -31,7 +30,10 @@ use super::{
     report::{Master, Report, Topology},
     resolve::Evidence,
 };
-use crate::{backend::redis::transport::reply::announced_address_advice, types::NodeName};
+use crate::{
+    backend::redis::transport::host_port::{HostPort, announced_address_advice},
+    types::NodeName,
+};
 
 #[derive(Default)]
 struct Peer {
@@ -39,7 +41,7 @@ struct Peer {
     /// The ID that last replied at this address. It outlives failures.
     id: Option<String>,
     /// The peer's other address. It outlives the reports that listed it.
-    fallback: Option<Server>,
+    fallback: Option<HostPort>,
     /// The latest round for which a request was sent.
     sent_round: u64,
     sent_at: Option<Instant>,
@@ -64,7 +66,7 @@ impl Peer {
 
 pub(super) struct Peers {
     node: NodeName,
-    by_address: BTreeMap<Server, Peer>,
+    by_address: BTreeMap<HostPort, Peer>,
     members: BTreeSet<String>,
     /// The master of each shard.
     adopted: Vec<Option<Master>>,
@@ -84,7 +86,7 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    pub(super) fn new(node: NodeName, seeds: Vec<Server>, shards: usize, salt: u128) -> Self {
+    pub(super) fn new(node: NodeName, seeds: Vec<HostPort>, shards: usize, salt: u128) -> Self {
         let by_address = seeds
             .into_iter()
             .map(|address| (address, Peer { is_seed: true, ..Peer::default() }))
@@ -127,7 +129,7 @@ impl Peers {
     }
 
     /// Returns the replicas of the shard's master that are expected to reply.
-    fn responsive_replicas(&self, evidence: &Evidence<'_>) -> BTreeMap<&Server, &Peer> {
+    fn responsive_replicas(&self, evidence: &Evidence<'_>) -> BTreeMap<&HostPort, &Peer> {
         let addresses = evidence.replicas().map(|(_, address)| address);
         let peers = addresses.filter_map(|address| self.by_address.get_key_value(address));
         peers.filter(|(_, peer)| peer.is_responsive()).collect()
@@ -148,7 +150,7 @@ impl Peers {
 
     /// Stores a peer's reply to the query numbered `round`, and adds the members and addresses that it
     /// reveals. The reply is ignored if the peer has already replied to that round or a later one.
-    pub(super) fn record(&mut self, address: &Server, round: u64, reply: Result<Report, String>) {
+    pub(super) fn record(&mut self, address: &HostPort, round: u64, reply: Result<Report, String>) {
         let Some(peer) = self.by_address.get_mut(address) else { return };
         peer.in_flight = peer.in_flight.saturating_sub(1);
         if round <= peer.replied_round {
@@ -211,11 +213,11 @@ impl Peers {
         (peer.is_seed || is_our_sentinel).then_some(&report.sender)
     }
 
-    fn listed_addresses(&self) -> BTreeSet<Server> {
+    fn listed_addresses(&self) -> BTreeSet<HostPort> {
         self.reports_since(0).flat_map(|report| &report.peers).cloned().collect()
     }
 
-    fn listed_fallbacks(&self) -> BTreeMap<Server, Server> {
+    fn listed_fallbacks(&self) -> BTreeMap<HostPort, HostPort> {
         self.topologies().flat_map(|topology| topology.fallbacks.clone()).collect()
     }
 
@@ -277,7 +279,7 @@ impl Peers {
 
     /// Returns the address, followed by the fallback that a member lists for it. A seed has none,
     /// because any server that replies for a seed becomes a member.
-    pub(super) fn addresses(&self, address: &Server) -> Vec<Server> {
+    pub(super) fn addresses(&self, address: &HostPort) -> Vec<HostPort> {
         let peer = self.by_address.get(address).filter(|peer| !peer.is_seed);
         let fallback = peer.and_then(|peer| peer.fallback.as_ref());
         [address].into_iter().chain(fallback).cloned().collect()
@@ -315,7 +317,7 @@ impl Peers {
     }
 
     #[cfg(test)]
-    pub(super) fn contains(&self, address: &Server) -> bool {
+    pub(super) fn contains(&self, address: &HostPort) -> bool {
         self.by_address.contains_key(address)
     }
 
@@ -356,7 +358,7 @@ impl Peers {
     }
 
     /// Returns the address of a master that a peer reports, but that has not answered in `round`.
-    fn unreached_master(&self, round: u64, shard: usize) -> Option<Server> {
+    fn unreached_master(&self, round: u64, shard: usize) -> Option<HostPort> {
         let has_answered =
             |peer: &Peer| peer.replied_round >= round && matches!(peer.reply, Some(Ok(_)));
         for report in &self.evidence(round, shard).fresh {
@@ -369,7 +371,7 @@ impl Peers {
     }
 
     /// Describes a peer's latest error, or otherwise its reply in `round`, for an error message.
-    fn describe_reply(&self, address: &Server, peer: &Peer, round: u64, shard: usize) -> String {
+    fn describe_reply(&self, address: &HostPort, peer: &Peer, round: u64, shard: usize) -> String {
         if let Some(Err(error)) = &peer.reply {
             return format!("{address}: {error}");
         }

@@ -9,10 +9,10 @@ use std::{
     time::Duration,
 };
 
-use fred::types::config::Server;
 use tokio::time::Instant;
 
 use super::{Peer, Peers};
+use crate::backend::redis::transport::host_port::HostPort;
 
 /// Peers that are not needed for a quorum are queried at most this often, to keep their state
 /// current.
@@ -43,7 +43,12 @@ impl Peers {
     }
 
     /// The peers in `scope` that have not replied in this round.
-    pub(in super::super) fn pending(&self, round: u64, shard: usize, scope: Scope) -> Vec<Server> {
+    pub(in super::super) fn pending(
+        &self,
+        round: u64,
+        shard: usize,
+        scope: Scope,
+    ) -> Vec<HostPort> {
         let peers = match scope {
             Scope::Minimal => self.minimal(shard),
             Scope::All => self.by_address.iter().collect(),
@@ -53,7 +58,7 @@ impl Peers {
     }
 
     /// Chooses a quorum of responsive voters, and adds the replicas if those cannot decide alone.
-    fn minimal(&self, shard: usize) -> Vec<(&Server, &Peer)> {
+    fn minimal(&self, shard: usize) -> Vec<(&HostPort, &Peer)> {
         let evidence = self.evidence(self.round, shard);
 
         // Several addresses can lead to one peer, so the key depends only on its ID.
@@ -84,9 +89,9 @@ impl Peers {
         &mut self,
         round: u64,
         shard: usize,
-        pending: &[Server],
+        pending: &[HostPort],
         now: Instant,
-    ) -> Vec<(Server, u64)> {
+    ) -> Vec<(HostPort, u64)> {
         let refreshed = self.refresh(shard, now);
         // The concurrent rounds of several shards share each query, instead of opening connections.
         let max_in_flight = if self.has_several_shards() { 1 } else { MAX_IN_FLIGHT };
@@ -111,7 +116,7 @@ impl Peers {
 
     /// Returns the peers to refresh now: all sentinels that are due, or else the replicas of the
     /// shard's master and two other Cluster nodes, starting with those that have failed.
-    fn refresh(&mut self, shard: usize, now: Instant) -> Vec<Server> {
+    fn refresh(&mut self, shard: usize, now: Instant) -> Vec<HostPort> {
         if self.topologies().next().is_none() {
             let due = self.by_address.iter().filter(|(_, peer)| is_refresh_due(peer.sent_at, now));
             return due.map(|(address, _)| address.clone()).collect();
@@ -141,7 +146,7 @@ impl Peers {
     }
 
     /// Whether the connections to this address are worth keeping.
-    pub(in super::super) fn is_in_use(&self, address: &Server) -> bool {
+    pub(in super::super) fn is_in_use(&self, address: &HostPort) -> bool {
         let Some(peer) = self.by_address.get(address) else { return false };
         peer.wanted_round >= self.refreshed_round || self.is_often_slow()
     }

@@ -2,16 +2,15 @@
 
 mod scale;
 
-use fred::types::config::Server;
-
 use super::{
     peers::Peers,
     report::{Fields, Report},
 };
+use crate::backend::redis::transport::host_port::HostPort;
 use crate::types::NodeName;
 
-fn at(port: u16) -> Server {
-    Server::new("h", port)
+fn at(port: u16) -> HostPort {
+    HostPort::new("h", port)
 }
 
 fn fields(master: u16, epoch: u64, flags: &str) -> Fields {
@@ -74,7 +73,7 @@ fn sentinels() -> Peers {
     peers
 }
 
-fn seeded_with(seeds: Vec<Server>) -> Peers {
+fn seeded_with(seeds: Vec<HostPort>) -> Peers {
     Peers::new(NodeName::new("node"), seeds, 1, 0)
 }
 
@@ -165,7 +164,7 @@ fn single_shard_follows_its_promoted_replica_and_never_returns() {
 fn cluster_address_is_the_host_name_with_tls_and_the_queried_host_if_unknown() {
     let nodes = THREE_SHARDS.replace("h:1@0 ", ":1@0 myself,");
     let host = |slot: u16, uses_tls: bool| {
-        let report = Report::of_cluster(&nodes, &[slot], &Server::new("seed", 1), uses_tls);
+        let report = Report::of_cluster(&nodes, &[slot], &HostPort::new("seed", 1), uses_tls);
         report.map_or(String::new(), |report| report.master(0).unwrap().address.host.to_string())
     };
     assert_eq!(
@@ -181,7 +180,7 @@ fn only_members_add_a_fallback_address_and_never_to_a_seed() {
     let foreign = THREE_SHARDS.replace("n3 h:3@0", "x3 h:3@0,foreign");
     round(&mut peers, [cluster(&foreign, 3)]);
     fail(&mut peers, 1);
-    assert_eq!(peers.addresses(&at(2)), [at(2), Server::new("two", 2)]);
+    assert_eq!(peers.addresses(&at(2)), [at(2), HostPort::new("two", 2)]);
     assert_eq!(peers.addresses(&at(3)), [at(3)]);
 
     let mut peers = seeded_with(vec![at(2)]);
@@ -259,7 +258,7 @@ fn redirection_to_either_address_of_a_node_tries_both() {
     peers.record(&at(1), round, Ok(cluster(THREE_SHARDS, 1).1));
     let view = peers.cluster_view(round).unwrap();
 
-    let both = [at(2), Server::new("two", 2)];
+    let both = [at(2), HostPort::new("two", 2)];
     for address in &both {
         assert_eq!(view.addresses(address), both);
     }

@@ -1,95 +1,35 @@
-//! Converts fred's errors into failures, and values into text.
+//! Converts fred's errors into failures.
 
-use std::time::Duration;
-
-use fred::{
-    error::{Error, ErrorKind},
-    types::config::Server,
-};
+use fred::error::{Error, ErrorKind};
 
 use crate::{
     backend::{
         certificate_advice::{CA_AS_SERVER, OLD_VERSION},
-        redis::{protocol::script::of_script, safety::admission::Refusal},
+        redis::{
+            safety::admission::Refusal,
+            wire::failure::{CLOSED, CLOSED_IN_HANDSHAKE, is_closed, of_error_reply, unreachable},
+        },
     },
-    types::{Credentials, ErrorCode, GenericError, NodeFailure, Remedy, redis_error::is_migration},
+    types::{Credentials, ErrorCode, GenericError, NodeFailure, Remedy},
 };
 
-pub(super) const CLOSED: &str = "the connection was closed";
-/// twemproxy closes the connection when it receives a command that it does not support, such as `INFO`.
-pub(super) const CLOSED_IN_HANDSHAKE: &str = "the connection was closed during the handshake; the address may lead to \
-    an unsupported proxy, such as twemproxy, or to a proxy whose server is down";
-pub(super) const ANNOUNCED_ADDRESS: &str = "the master's announced address";
 const PROTECTED_MODE: &str = "the server is in protected mode, and accepts only local clients; give its \
     default user a password with requirepass, and add credentials to the URL";
 const SOCKET_PERMISSION: &str = "for a Unix socket, give this user access to it and its directory, as with \
     the server's unixsocketperm and group";
 const WHITESPACE: &str = "the password starts or ends with whitespace, which is not trimmed";
 
-/// Converts a key's value to text. Other lock libraries store random bytes, and escaping keeps their
-/// owners distinct.
-pub(super) fn escaped_text(value: &[u8]) -> String {
-    String::from_utf8(value.to_vec()).unwrap_or_else(|_| value.escape_ascii().to_string())
-}
-
 /// Classifies a failed call. If in doubt, assumes that the operation may have executed.
-pub(crate) fn failed_call(error: &Error, timeout: Duration) -> NodeFailure {
-    let details = of_script(error.details());
-    match ErrorCode::of(details) {
-        Some(ErrorCode::NoScript) => return NodeFailure::NoScript,
-        // The slot has moved to another Cluster node.
-        Some(ErrorCode::Moved) => return NodeFailure::Disconnected { cause: details.to_owned() },
-        _ => {}
+pub(crate) fn failed_call(error: &Error) -> NodeFailure {
+    use ErrorKind::{Canceled, IO, Parse, Protocol, Timeout};
+
+    // Any other error is usually a reply. fred's remaining ones leave the outcome equally uncertain.
+    let failure = of_error_reply(error.details());
+    let is_broken = matches!(error.kind(), IO | Canceled | Protocol | Parse | Timeout);
+    if is_broken && matches!(failure, NodeFailure::Rejected { .. }) {
+        return NodeFailure::Disconnected { cause: io_message(error.details()) };
     }
-
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the variants depend on fred features")]
-    match error.kind() {
-        ErrorKind::Timeout => NodeFailure::Timeout { after: timeout },
-        ErrorKind::IO | ErrorKind::Canceled | ErrorKind::Protocol | ErrorKind::Parse => {
-            NodeFailure::Disconnected { cause: io_message(details) }
-        }
-        // Usually an error reply. fred's remaining errors leave the outcome equally uncertain.
-        _ => NodeFailure::Rejected { message: with_advice(details) },
-    }
-}
-
-/// Names the server settings that decide the address of a `master` that has not replied.
-pub(super) fn announced_address_advice(master: &Server, is_cluster: bool) -> String {
-    let settings = if is_cluster {
-        "cluster-announce-ip and cluster-announce-port"
-    } else {
-        "`sentinel monitor`, replica-announce-ip and replica-announce-port"
-    };
-    format!(
-        "if this host cannot reach {ANNOUNCED_ADDRESS} {master}, as with Docker or NAT, correct {settings}"
-    )
-}
-
-/// Whether an error reply reports a temporary server state instead of refusing the command.
-pub(crate) fn is_transient(error: &str) -> bool {
-    ErrorCode::of(error).is_some_and(ErrorCode::is_transient)
-}
-
-/// Appends the remedy to errors that are caused by the server's configuration.
-fn with_advice(error: &str) -> String {
-    let set_username =
-        format!("; if the server's default user is disabled, {}", Remedy::SetUsername);
-    let advice = if ErrorCode::CrossSlot.appears_in(error) {
-        r#"; this server requires all keys in one slot: stop all clients, and set key_prefix("{quorumlock}:") in each"#
-    } else if error.contains("cluster support disabled") {
-        "; the server is not a Cluster node, so remove -cluster from the scheme"
-    } else if error.starts_with("ERR unknown command") && error.contains("SENTINEL") {
-        "; the server is not a sentinel, or has renamed that command; give the sentinels' port, usually 26379"
-    } else if error.starts_with("ERR unknown command") {
-        "; the server or a proxy has disabled or renamed that command"
-    } else if ErrorCode::of(error) == Some(ErrorCode::NoAuth) {
-        &set_username
-    } else if is_migration(error) {
-        "; locks cannot be acquired or released until the slot migration finishes"
-    } else {
-        return error.to_owned();
-    };
-    format!("{}{advice}", error.trim_end_matches('.'))
+    failure
 }
 
 /// Classifies a failed connection attempt: *unfit* if the configuration must change, and
@@ -157,16 +97,9 @@ fn rejected_handshake(reply: &str, sent: Option<&Credentials>) -> NodeFailure {
     unfit(format!("{}; {advice}", reason.trim_end_matches('.')))
 }
 
-/// Whether a result of [`io_message`] means that the peer closed the connection.
-pub(super) fn is_closed(message: &str) -> bool {
-    [CLOSED, "Broken pipe", "Connection reset", "Connection closed", "Canceled"]
-        .iter()
-        .any(|start| message.starts_with(start))
-}
-
 /// The failure of a connection attempt that timed out. A plaintext server does not reply to a TLS
 /// handshake.
-pub(super) fn timed_out(uses_tls: bool) -> NodeFailure {
+pub(crate) fn timed_out(uses_tls: bool) -> NodeFailure {
     let hint = if uses_tls { "; perhaps the server does not speak TLS on this port" } else { "" };
     unreachable(&format!("the connection attempt timed out{hint}"))
 }
@@ -233,10 +166,6 @@ fn unfit(reason: String) -> NodeFailure {
     NodeFailure::Unfit { reason }
 }
 
-pub(super) fn unreachable(cause: &str) -> NodeFailure {
-    NodeFailure::Unreachable { cause: cause.to_owned() }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -274,17 +203,5 @@ mod tests {
             );
             assert!(io_message(&dump).contains("reissue it"), "{name}");
         }
-    }
-
-    #[test]
-    fn script_errors_parse_across_server_versions() {
-        let wrong_type = "WRONGTYPE Operation against a key: x";
-        for index in
-            ["", "@user_script:12: ", "ERR Error running script (call to f_0a): @user_script:7: "]
-        {
-            assert_eq!(of_script(&format!("{index}{wrong_type}")), wrong_type);
-        }
-        let newer = "WRONGTYPE Operation script: 0a, on @user_script:7.";
-        assert_eq!(of_script(newer), newer);
     }
 }

@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{commands::Commands, connection::RedisLink};
 use crate::{
-    runtime::{Clock, Moment, Mutex, Spawner},
+    runtime::{Moment, Mutex, Spawner},
     types::NodeFailure,
 };
 
@@ -62,23 +62,23 @@ struct Recent {
 }
 
 impl Recent {
-    fn reusable(&self) -> Option<Arc<Shared>> {
+    fn reusable(&self, now: Moment) -> Option<Arc<Shared>> {
         let connection = self.connection.upgrade()?;
         let has_failed = match connection.opened.get() {
-            Some(Ok((_, link))) => link.task.is_finished(),
+            Some(Ok((_, link))) => link.events.is_closed(),
             Some(Err(_)) => true,
             None => false,
         };
-        (!has_failed && Clock::System.now() < self.until).then_some(connection)
+        (!has_failed && now < self.until).then_some(connection)
     }
 }
 
 impl RecentConnection {
-    pub(super) fn get(&self) -> Arc<Shared> {
+    pub(super) fn get(&self, now: Moment) -> Arc<Shared> {
         let Some(task) = task::try_id() else { return Arc::default() };
         let mut recent = self.0.lock();
         let own = recent.as_ref().filter(|recent| recent.task == task);
-        if let Some(connection) = own.and_then(Recent::reusable) {
+        if let Some(connection) = own.and_then(|recent| recent.reusable(now)) {
             return connection;
         }
 
@@ -90,7 +90,7 @@ impl RecentConnection {
         });
         *recent = Some(Recent {
             connection: Arc::downgrade(&connection),
-            until: Clock::System.now().plus(REUSE_FOR),
+            until: now.plus(REUSE_FOR),
             task,
             _linger: AbortOnDropHandle::new(linger),
         });

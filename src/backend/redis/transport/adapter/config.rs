@@ -8,7 +8,7 @@ use url::Url;
 
 use super::deployment_url;
 use crate::{
-    backend::redis::protocol::shard::MAX_SHARDS,
+    backend::redis::{protocol::shard::MAX_SHARDS, transport::host_port::HostPort},
     runtime::resolver::Resolver,
     types::{
         ConfigError, Credentials, CredentialsCallback, NodeName, Remedy, redacted,
@@ -52,13 +52,14 @@ pub(crate) struct ConnectOptions {
 }
 
 /// A standalone server, or the seed addresses of a Sentinel or Cluster deployment.
+#[derive(Clone)]
 pub(crate) struct Endpoint {
-    pub(crate) config: Config,
+    pub(super) config: Config,
     /// Whether the URL's scheme requires TLS.
     pub(super) requires_tls: bool,
     pub(super) sentinel_credentials: Option<Credentials>,
     /// The URL's `shards` parameter.
-    pub(super) shards: Option<usize>,
+    pub(crate) shards: Option<usize>,
 }
 
 impl From<Config> for Endpoint {
@@ -86,9 +87,17 @@ impl Endpoint {
         Ok(endpoint)
     }
 
+    pub(crate) fn is_cluster(&self) -> bool {
+        self.config.server.is_clustered()
+    }
+
+    pub(crate) fn has_seeds(&self) -> bool {
+        !self.config.server.hosts().is_empty()
+    }
+
     /// Returns `host:port` or the socket path. Markers store this name, so its format must not
     /// change.
-    pub(super) fn standalone_name(&self) -> Result<NodeName, ConfigError> {
+    pub(crate) fn standalone_name(&self) -> Result<NodeName, ConfigError> {
         let found = match &self.config.server {
             ServerConfig::Centralized { server } => {
                 return Ok(NodeName::new(&format!(
@@ -356,8 +365,9 @@ fn servers(kind: Kind, url: &Url) -> Result<ServerConfig, String> {
 
     let mut hosts = Vec::new();
     for (_, node) in url.query_pairs().filter(|(name, _)| name == "node") {
-        let node = parse_address(&node).filter(|node| !node.host.is_empty());
-        hosts.push(node.ok_or("each `node` parameter must be host:port")?);
+        let node = HostPort::parse(&node).filter(|node| !node.host.is_empty());
+        let HostPort { host, port } = node.ok_or("each `node` parameter must be host:port")?;
+        hosts.push(Server::new(host, port));
     }
     hosts.push(server.clone());
 
@@ -410,11 +420,6 @@ fn database(kind: Kind, url: &Url) -> Result<Option<u8>, &'static str> {
 }
 
 /// Parses `host:port`. An IPv6 host may be written with or without brackets.
-pub(super) fn parse_address(address: &str) -> Option<Server> {
-    let (host, port) = address.rsplit_once(':')?;
-    Some(Server::new(host, port.parse().ok()?))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

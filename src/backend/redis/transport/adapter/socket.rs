@@ -1,42 +1,59 @@
 //! A fred client that is used for exactly one connection.
 
-use std::time::Duration;
+use std::{
+    fmt,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use fred::{
-    clients::Client,
     error::{Error, ErrorKind},
-    interfaces::{AuthInterface, ClientLike, PubsubInterface},
+    interfaces::{AuthInterface, ClientLike, EventInterface},
     types::{
-        CustomCommand, RespVersion, Value,
-        config::{Config, ConnectionConfig, Options, PerformanceConfig, TcpConfig},
+        Message, RespVersion,
+        config::{Config, ConnectionConfig, PerformanceConfig, TcpConfig},
     },
 };
-use futures::future::BoxFuture;
+use futures::{
+    FutureExt, StreamExt,
+    future::BoxFuture,
+    stream::{BoxStream, unfold},
+};
+use tokio::sync::broadcast::{Receiver, error::RecvError};
 
 use super::{
-    reply::{CLOSED, failed_call, is_transient, unreachable},
+    client::{Client, convert},
+    errors::{failed_call, io_message},
     task::Task,
 };
-use crate::types::NodeFailure;
+use crate::{
+    backend::redis::wire::{
+        Event, Events, Wire,
+        failure::{CLOSED, is_transient, unreachable},
+    },
+    runtime::Mutex,
+    types::NodeFailure,
+};
 
 /// How many hand-off notifications a data connection buffers. Waiters that miss one retry later.
 /// fred allocates eight buffers of this size.
 const NOTIFICATION_BUFFER: usize = 128;
 
 /// A firewall or load balancer may drop a connection that is idle for longer, without notice.
-pub(super) const MAX_IDLE: Duration = Duration::from_secs(60);
+pub(crate) const MAX_IDLE: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(crate) enum Purpose {
     Data,
     Discovery,
 }
 
-pub(super) struct Socket {
-    pub(super) client: Client,
-    pub(super) task: Task,
+pub(crate) struct Socket {
+    pub(crate) client: Client,
+    pub(crate) task: Task,
 }
 
 impl Socket {
@@ -66,7 +83,7 @@ impl Socket {
         };
 
         // `None` is the reconnection policy: fred must not reconnect.
-        let client = Client::new(config, Some(performance), Some(connection), None);
+        let client = fred::clients::Client::new(config, Some(performance), Some(connection), None);
         let mut task = Task::connect(&client)?;
         while !client.is_connected() {
             tokio::select! {
@@ -77,7 +94,7 @@ impl Socket {
                 _ = tokio::time::timeout(POLL_INTERVAL, client.wait_for_connect()) => {}
             }
         }
-        Ok(Self { client, task })
+        Ok(Self { client: Client(client), task })
     }
 
     /// Switches to RESP3, unless the server refuses it.
@@ -89,8 +106,60 @@ impl Socket {
         };
         let Err(error) = reply else { return Ok(self) };
 
-        let is_refused = matches!(failed_call(&error, UNBOUNDED), NodeFailure::Rejected { .. });
+        let is_refused = matches!(failed_call(&error), NodeFailure::Rejected { .. });
         if is_refused && !is_transient(error.details()) { Ok(self) } else { Err(error) }
+    }
+
+    pub(crate) fn into_wire(self) -> Wire {
+        let messages = unfold(self.client.0.message_rx(), next_message).boxed();
+        let events = TaskEvents { messages: Mutex::new(messages), task: self.task };
+        Wire { connection: Arc::new(self.client), events: Box::new(events) }
+    }
+}
+
+async fn next_message(mut receiver: Receiver<Message>) -> Option<(Message, Receiver<Message>)> {
+    loop {
+        match receiver.recv().await {
+            Ok(message) => return Some((message, receiver)),
+            // Waiters recover from lost messages by polling.
+            Err(RecvError::Lagged(_)) => {}
+            Err(RecvError::Closed) => return None,
+        }
+    }
+}
+
+struct TaskEvents {
+    /// Never locked. The mutex only makes the stream `Sync`.
+    messages: Mutex<BoxStream<'static, Message>>,
+    task: Task,
+}
+
+impl Events for TaskEvents {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Event> {
+        match self.messages.get_mut().poll_next_unpin(context) {
+            Poll::Ready(Some(message)) => Poll::Ready(Event::Message(convert(message.value))),
+            Poll::Ready(None) => Poll::Ready(Event::Closed("closed".to_owned())),
+            Poll::Pending => self.task.poll_unpin(context).map(|ended| match ended {
+                Ok(Err(error)) => Event::Closed(io_message(error.details())),
+                Ok(Ok(())) | Err(_) => Event::Closed("closed".to_owned()),
+            }),
+        }
+    }
+
+    fn is_closed(&self) -> bool {
+        self.task.is_finished()
+    }
+
+    fn close(self: Box<Self>) -> BoxFuture<'static, ()> {
+        self.task.abort();
+        // The task's cancellation error is expected.
+        self.task.map(drop).boxed()
+    }
+}
+
+impl fmt::Debug for TaskEvents {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TaskEvents").finish_non_exhaustive()
     }
 }
 
@@ -98,7 +167,7 @@ impl Socket {
 /// to them.
 ///
 /// The connection must be dropped after an error.
-pub(super) async fn while_open<T>(
+pub(crate) async fn while_open<T>(
     task: &mut Task,
     requests: impl Future<Output = Result<T, NodeFailure>>,
 ) -> Result<T, NodeFailure> {
@@ -116,45 +185,6 @@ async fn closed(task: &mut Task) -> Error {
     }
 }
 
-/// Sends a command with text arguments.
-pub(super) async fn request(
-    client: &Client,
-    command: &'static str,
-    args: &[&str],
-    timeout: Duration,
-) -> Result<Value, NodeFailure> {
-    let args: Vec<Value> = args.iter().map(|arg| Value::from(*arg)).collect();
-    send(client, command, args, timeout).await.map_err(|error| failed_call(&error, timeout))
-}
-
-/// fred treats a zero timeout as no timeout.
-pub(super) const UNBOUNDED: Duration = Duration::ZERO;
-
-/// Sends one command without retries. See the invariants of [`transport`](super).
-///
-/// fred's futures take several kilobytes each, and are compiled again for each module that awaits
-/// them. They therefore leave this one only in a box.
-pub(super) fn send(
-    client: &Client,
-    command: &'static str,
-    args: Vec<Value>,
-    timeout: Duration,
-) -> BoxFuture<'static, Result<Value, Error>> {
-    let options = Options {
-        timeout: Some(timeout),
-        max_attempts: Some(1),
-        fail_fast: true,
-        ..Options::default()
-    };
-    let client = client.with_options(&options);
-    let command = CustomCommand::new_static(command, None::<u16>, false);
-    Box::pin(async move { client.custom(command, args).await })
-}
-
-pub(super) fn subscribe<'a>(client: &'a Client, channel: &str) -> BoxFuture<'a, Result<(), Error>> {
-    Box::pin(client.subscribe(channel.to_owned()))
-}
-
 fn hello(client: &Client) -> BoxFuture<'_, Result<(), Error>> {
-    Box::pin(client.hello(RespVersion::RESP3, None, None))
+    Box::pin(client.0.hello(RespVersion::RESP3, None, None))
 }

@@ -5,16 +5,9 @@
 //! on the fencing tokens that the server issues afterwards. The *mirror* is a hash from which a server
 //! restores evicted keys.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::time::Duration;
 
-use fred::types::Value;
-
-use super::{
-    commands::Commands,
-    reply::escaped_text,
-    subscription::Subscription,
-    write_refusal::{is_out_of_memory, unused_key},
-};
+use super::{commands::Commands, subscription::Subscription};
 use crate::{
     backend::redis::{
         protocol::{
@@ -25,6 +18,7 @@ use crate::{
             script::{self, Script},
         },
         safety::decode::{Response, mismatched_reply},
+        wire::Value,
     },
     types::{Key, NodeFailure, fencing_token},
 };
@@ -34,7 +28,7 @@ const FOR_QUEUES: [&str; 4] = ["TIME", "ZADD", "ZPOPMIN", "ZREMRANGEBYLEX"];
 
 impl Commands {
     /// Reads `INFO`. `epoch` is the failover epoch of a discovered master.
-    pub(super) async fn info(&self, epoch: Option<u64>) -> Result<Inspection, NodeFailure> {
+    pub(crate) async fn info(&self, epoch: Option<u64>) -> Result<Inspection, NodeFailure> {
         Ok(Inspection::parse(&self.info_text().await?, epoch))
     }
 
@@ -50,7 +44,7 @@ impl Commands {
     }
 
     async fn info_text(&self) -> Result<String, NodeFailure> {
-        let info = self.send("INFO", &[]).await?.into_string().ok_or_else(mismatched_reply)?;
+        let info = self.send("INFO", &[]).await?.to_text().ok_or_else(mismatched_reply)?;
         // Every field is optional, so this is what distinguishes the reply to another command.
         if info.ends_with('\n') || info.contains("run_id:") {
             Ok(info)
@@ -65,13 +59,13 @@ impl Commands {
     ///
     /// `run_id` is the process that accepted the connection.
     pub(super) async fn inspect(
-        self,
+        &self,
         mut info: Inspection,
-        run_id: String,
-        keys: FleetKeys,
+        run_id: &str,
+        keys: &FleetKeys,
         scope: InspectionScope,
-        subscription: Arc<Subscription>,
-        channel: String,
+        subscription: &Subscription,
+        channel: &str,
     ) -> Result<Inspection, NodeFailure> {
         if info.run_id != run_id {
             let cause = "the server's run_id has changed".to_owned();
@@ -90,17 +84,17 @@ impl Commands {
 
         // These three are independent, so they share their round trips.
         let load =
-            async { if scope.scripts { self.load_lock_script(&run_id).await } else { Ok(()) } };
+            async { if scope.scripts { self.load_lock_script(run_id).await } else { Ok(()) } };
         let refuses_writes = info.write_refusal.is_some();
-        let subscribe = subscription.ensure(&self, refuses_writes, &keys.marker, &channel);
+        let subscribe = subscription.ensure(self, refuses_writes, &keys.marker, channel);
         let read = async {
-            let forbidden = self.forbidden_commands(&keys, &run_id).await?;
-            info.forbidden = needed_for_locks(forbidden, scope, &run_id);
-            if info.may_read() { self.inspect_metadata(&mut info, &keys).await } else { Ok(()) }
+            let forbidden = self.forbidden_commands(keys, run_id).await?;
+            info.forbidden = needed_for_locks(forbidden, scope, run_id);
+            if info.may_read() { self.inspect_metadata(&mut info, keys).await } else { Ok(()) }
         };
 
-        // A failed subscription must close the connection, because fred delivers its error reply to
-        // the next command. All futures therefore run to completion, and the subscription's error
+        // A failed subscription must close the connection, because its error reply goes to the
+        // next command. All futures therefore run to completion, and the subscription's error
         // takes precedence.
         let (loaded, subscribed, read) = futures::join!(load, subscribe, read);
         subscribed.and(loaded).and(read)?;
@@ -109,7 +103,7 @@ impl Commands {
             return Ok(info);
         }
 
-        self.inspect_mirror(&mut info, &keys).await?;
+        self.inspect_mirror(&mut info, keys).await?;
 
         // Only a standalone server, which has no failover epoch (`failover_epoch`), can be durable. A
         // promoted replica can lack recent writes regardless of its persistence settings.
@@ -117,7 +111,7 @@ impl Commands {
         if scope.durability && is_standalone {
             // If `CONFIG GET` is refused, treat the node as not durable.
             let policy = self.send_optional("CONFIG GET", &["*append*"]).await?;
-            info.is_durable = policy.is_some_and(is_durable);
+            info.is_durable = policy.is_some_and(|policy| is_durable(&policy));
         }
         Ok(info)
     }
@@ -153,8 +147,7 @@ impl Commands {
     /// Returns the server's Unix time in milliseconds, or `None` if `TIME` is refused.
     async fn time(&self) -> Result<Option<u64>, NodeFailure> {
         let time = self.send_optional("TIME", &[]).await?;
-        let time: Option<(u64, u64)> = time.and_then(|time| time.convert().ok());
-        Ok(time.map(|(s, us)| s.saturating_mul(1_000).saturating_add(us / 1_000)))
+        Ok(time.as_ref().and_then(unix_ms))
     }
 
     /// Reads the stored quarantine time. If the read is refused, this client only waits longer.
@@ -179,7 +172,7 @@ impl Commands {
             reply => reply?,
         };
 
-        let reply = reply.into_string().ok_or_else(mismatched_reply)?;
+        let reply = reply.to_text().ok_or_else(mismatched_reply)?;
         let response = Response::read(&reply)
             .filter(|response| response.to == run_id && response.code == script::ACL_REPORT);
         let forbidden = response.ok_or_else(mismatched_reply)?.more;
@@ -197,12 +190,7 @@ impl Commands {
         let args = [key.as_str()];
         let (left, lock_value) =
             futures::try_join!(self.send("PTTL", &args), self.send("GET", &args))?;
-        let text = if let Value::Bytes(bytes) = &lock_value {
-            Some(escaped_text(bytes))
-        } else {
-            lock_value.into_string()
-        };
-        Ok(text.zip(left.as_i64().and_then(remaining_ttl)))
+        Ok(lock_value.to_escaped_text().zip(left.as_integer().and_then(remaining_ttl)))
     }
 
     /// Writes `marker` by compare-and-set. Returns `false` if the stored marker is no longer the
@@ -213,8 +201,14 @@ impl Commands {
         observed: Option<String>,
         marker: Marker,
     ) -> Result<bool, NodeFailure> {
-        let reply = self.eval_mark_script(&keys, observed.as_deref(), &marker).await?;
-        let reply = reply.into_string().ok_or_else(mismatched_reply)?;
+        let text = marker.to_string();
+        let floor = marker.floor.to_string();
+        let observed = observed.unwrap_or_default();
+        let script = [Script::Mark.text(), "2", keys.marker.as_str(), keys.max.as_str()];
+
+        // Markers are rarely written, so `EVAL` saves the round trips for loading the script.
+        let reply = self.send("EVAL", &[&script[..], &[&observed, &text, &floor]].concat()).await?;
+        let reply = reply.to_text().ok_or_else(mismatched_reply)?;
 
         // The script echoes the marker's ID. A reply without it belongs to another request.
         let response = Response::read(&reply).filter(|response| response.to == marker.id);
@@ -223,34 +217,6 @@ impl Commands {
             // The stored marker differs from `observed`.
             Some(script::MISSING) => Ok(false),
             _ => Err(mismatched_reply()),
-        }
-    }
-
-    /// Runs the script that replaces the `observed` marker with `marker`, and returns its raw reply.
-    async fn eval_mark_script(
-        &self,
-        keys: &FleetKeys,
-        observed: Option<&str>,
-        marker: &Marker,
-    ) -> Result<Value, NodeFailure> {
-        let text = marker.to_string();
-        let floor = marker.floor.to_string();
-        let args = [observed.unwrap_or_default(), &text, &floor];
-
-        // Markers are rarely written, so `EVAL` saves the round trips for loading the script.
-        let source = Script::Mark.text_for(keys.prefix.as_str());
-        let script_and_keys = [&source, "2", keys.marker.as_str(), keys.max.as_str()];
-        let eval_args = [&script_and_keys[..], &args].concat();
-        match self.send("EVAL", &eval_args).await {
-            // Holders cannot renew without a marker, so it must be written even if memory is full.
-            // The server only refuses a script's first write, so this variant starts by deleting an
-            // unused key.
-            Err(failure) if is_out_of_memory(&failure) => {
-                let unused = unused_key(keys);
-                let script_keys = [&keys.marker, &keys.max, &unused];
-                self.eval_on(script::mark_when_full(), &script_keys, &args).await
-            }
-            reply => reply,
         }
     }
 }
@@ -268,9 +234,16 @@ fn needed_for_locks(forbidden: Vec<String>, scope: InspectionScope, run_id: &str
     needed
 }
 
+/// Converts the reply to `TIME`.
+fn unix_ms(time: &Value) -> Option<u64> {
+    let [seconds, micros] = time.as_list()? else { return None };
+    let ms = seconds.as_integer()?.saturating_mul(1_000);
+    ms.saturating_add(micros.as_integer()? / 1_000).try_into().ok()
+}
+
 /// Returns whether a `CONFIG GET` reply shows that every write is synced to disk.
-fn is_durable(policy: Value) -> bool {
-    let policy: BTreeMap<String, String> = policy.convert().unwrap_or_default();
+fn is_durable(policy: &Value) -> bool {
+    let policy = policy.to_fields().unwrap_or_default();
     let is = |name: &str, expected: &str| policy.get(name).is_some_and(|value| value == expected);
     // With `no-appendfsync-on-rewrite yes`, nothing is synced during a snapshot or rewrite.
     is("appendonly", "yes") && is("appendfsync", "always") && is("no-appendfsync-on-rewrite", "no")
@@ -285,12 +258,12 @@ mod tests {
         let reply = |only: &str, sync: &str, pauses: &str| {
             let words =
                 ["appendonly", only, "appendfsync", sync, "no-appendfsync-on-rewrite", pauses];
-            Value::Array(words.iter().map(|word| Value::from(*word)).collect())
+            Value::List(words.map(|word| word.to_owned().into()).into())
         };
-        assert!(is_durable(reply("yes", "always", "no")));
-        assert!(!is_durable(reply("no", "always", "no")));
-        assert!(!is_durable(reply("yes", "everysec", "no")));
-        assert!(!is_durable(reply("yes", "always", "yes")));
-        assert!(!is_durable(Value::Null));
+        assert!(is_durable(&reply("yes", "always", "no")));
+        assert!(!is_durable(&reply("no", "always", "no")));
+        assert!(!is_durable(&reply("yes", "everysec", "no")));
+        assert!(!is_durable(&reply("yes", "always", "yes")));
+        assert!(!is_durable(&Value::Nil));
     }
 }

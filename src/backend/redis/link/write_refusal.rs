@@ -5,9 +5,12 @@
 //! a key that never exists. The server checks it like an acquisition's `SET`, but stores and replicates nothing.
 //! A Cluster node redirects it while the slot is migrating, when it also refuses to create keys.
 
-use super::{commands::Commands, reply::is_transient};
+use super::commands::Commands;
 use crate::{
-    backend::redis::protocol::{FleetKeys, Inspection, server_info::info_field},
+    backend::redis::{
+        protocol::{FleetKeys, Inspection, server_info::info_field},
+        wire::failure::is_transient,
+    },
     types::{Key, NodeFailure, redis_error::is_migration},
 };
 
@@ -44,7 +47,7 @@ pub(super) fn is_out_of_memory(failure: &NodeFailure) -> bool {
 }
 
 /// Returns a key of the fleet that never exists.
-pub(super) fn unused_key(keys: &FleetKeys) -> Key {
+fn unused_key(keys: &FleetKeys) -> Key {
     Key::new(&format!("{}:probe", keys.marker.as_str()))
 }
 

@@ -2,11 +2,12 @@
 
 use std::sync::atomic::Ordering;
 
-use super::{commands::Commands, reply::escaped_text};
+use super::commands::Commands;
 use crate::{
     backend::redis::{
         protocol::read_keys::{KeyRead, Values, script},
         safety::decode::mismatched_reply,
+        wire::Value,
     },
     types::{Key, NodeFailure},
 };
@@ -24,10 +25,10 @@ impl Commands {
             self.eval_on(script(), &keys, &arguments),
             self.adopt_records(&read.keys),
         );
-        let reply = adopted.and(reply)?.into_array();
+        let reply = adopted.and(reply)?;
 
-        let texts: Option<Vec<_>> =
-            reply.iter().map(|value| value.as_bytes().map(escaped_text)).collect();
+        let values = reply.as_list().ok_or_else(mismatched_reply)?;
+        let texts: Option<Vec<_>> = values.iter().map(Value::to_escaped_text).collect();
         texts.and_then(|texts| read.parse(&texts)).ok_or_else(mismatched_reply)
     }
 

@@ -6,11 +6,12 @@
 
 use std::sync::atomic::Ordering;
 
-use fred::types::Value;
-
 use super::{commands::Commands, write_refusal::is_out_of_memory};
 use crate::{
-    backend::redis::protocol::script::{Script, digest},
+    backend::redis::{
+        protocol::script::{digest, lock_script},
+        wire::Value,
+    },
     types::{Key, NodeFailure},
 };
 
@@ -59,7 +60,7 @@ impl Commands {
 
     /// Caches the lock script. The caller must have checked the server's `run_id`.
     pub(super) async fn load_lock_script(&self, run_id: &str) -> Result<(), NodeFailure> {
-        self.load(&Script::Lock.text_for(run_id)).await?;
+        self.load(&lock_script(run_id)).await?;
 
         let is_reload = self.loaded.locks.swap(true, Ordering::Relaxed);
         if is_reload {

@@ -9,47 +9,42 @@
 
 use std::slice;
 
-use fred::{bytes::Bytes, types::Value};
-
-use crate::backend::redis::protocol::{
-    ExpectedMarker, FleetKeys, Operation, Polling,
-    script::{MIRROR_COMMANDS, copy_record, exists, update_record},
+use crate::backend::redis::{
+    protocol::{
+        ExpectedMarker, FleetKeys, Operation, Polling,
+        script::{MIRROR_COMMANDS, copy_record, exists, update_record},
+    },
+    wire::{Arguments, Command},
 };
-
-/// The maximum batch size. A server executes such a batch in about a millisecond.
-pub(super) const MAX_BATCH: usize = 128;
 
 /// The counter TTL that a fleet of one node passes. It has no second round, so it needs no counters.
 const NO_COUNTER: u64 = 1;
 
 /// Encodes the requests of one connection.
-pub(crate) struct Encoder<'a> {
+pub(super) struct Encoder<'a> {
     /// The digest of the lock script.
-    pub(crate) digest: &'a str,
+    pub(super) digest: &'a str,
     /// The suffix of the connection's channel, if it is subscribed.
-    pub(crate) channel: Option<&'a str>,
+    pub(super) channel: Option<&'a str>,
     /// Whether the client mirrors on this node.
-    pub(crate) is_mirrored: bool,
+    pub(super) is_mirrored: bool,
 }
 
 impl Encoder<'_> {
-    /// Returns the command name and arguments for an operation. The lock script echoes `call_id`.
-    pub(crate) fn request(
+    /// Returns the command for an operation. The lock script echoes `call_id`.
+    pub(super) fn request(
         &self,
         call_id: u64,
         operation: &Operation,
         marker_id: &ExpectedMarker,
-    ) -> Option<(&'static str, Vec<Value>)> {
+    ) -> Option<Command> {
         if operation.owner().is_some() {
-            return Some((
-                "EVALSHA",
-                self.lock_call(call_id, slice::from_ref(operation), marker_id)?,
-            ));
+            return self.lock_call(call_id, slice::from_ref(operation), marker_id);
         }
 
-        let mut args = Arguments::of(1);
-        let command = self.put_other_call(operation, &marker_id.keys, &mut args)?;
-        Some((command, args.into_values()))
+        let mut arguments = Arguments::of(1);
+        let name = self.put_other_call(operation, &marker_id.keys, &mut arguments)?;
+        Some(Command { name, arguments, operations: 1 })
     }
 
     /// Appends the arguments of a probe or of a write to a record, and returns the command's name.
@@ -124,14 +119,14 @@ impl Encoder<'_> {
         }
     }
 
-    /// Returns the arguments of `EVALSHA` for the lock script, which `lock.lua` describes, or `None`
+    /// Returns the call of the lock script, which `lock.lua` describes, or `None`
     /// unless the operations are alike.
-    pub(crate) fn lock_call(
+    pub(super) fn lock_call(
         &self,
         call_id: u64,
         operations: &[Operation],
         marker_id: &ExpectedMarker,
-    ) -> Option<Vec<Value>> {
+    ) -> Option<Command> {
         let (first, others) = operations.split_first()?;
         if !others.iter().all(|other| other.is_like(first)) {
             return None;
@@ -152,7 +147,7 @@ impl Encoder<'_> {
                 args.put_number(token.get());
             }
         }
-        Some(args.into_values())
+        Some(Command { name: "EVALSHA", arguments: args, operations: operations.len() })
     }
 
     /// Appends the number of keys, and the keys.
@@ -210,16 +205,18 @@ impl Encoder<'_> {
             b = NO_COUNTER;
         }
 
-        args.text.push_str(name);
+        args.push(name);
         for number in [self.is_mirrored.into(), a, b, c] {
             args.push_number(' ', number);
         }
+        args.push(" ");
         match (operation.polling().map(Polling::word), self.channel) {
-            (Some(word), _) => args.text.extend([" ", word]),
+            (Some(word), _) => args.push(word),
             (None, Some(channel)) if operation.waiter().is_some() => {
-                args.text.extend([" ", fleet.channels.as_str(), channel]);
+                args.push(fleet.channels.as_str());
+                args.push(channel);
             }
-            (None, _) => args.text.push_str(" -"),
+            (None, _) => args.push("-"),
         }
         args.push_number(' ', call_id);
         args.end();
@@ -227,88 +224,10 @@ impl Encoder<'_> {
     }
 }
 
-/// The arguments of one command. They share a buffer, because separate allocations would dominate
-/// the cost of a request.
-#[derive(Debug)]
-struct Arguments {
-    text: String,
-    /// The end offset of each argument in `text`.
-    ends: Vec<usize>,
-}
-
-impl Arguments {
-    /// Preallocates for this many operations with keys of typical length.
-    fn of(operations: usize) -> Self {
-        let text = operations.saturating_mul(160);
-        let ends = operations.saturating_mul(4);
-        Self {
-            text: String::with_capacity(text.saturating_add(256)),
-            ends: Vec::with_capacity(ends.saturating_add(16)),
-        }
-    }
-
-    /// Terminates the current argument.
-    fn end(&mut self) {
-        self.ends.push(self.text.len());
-    }
-
-    fn put(&mut self, argument: &str) {
-        self.put_parts([argument]);
-    }
-
-    fn put_all(&mut self, arguments: &[&str]) {
-        for argument in arguments {
-            self.put(argument);
-        }
-    }
-
-    fn put_parts<const N: usize>(&mut self, parts: [&str; N]) {
-        for part in parts {
-            self.text.push_str(part);
-        }
-        self.end();
-    }
-
-    /// Appends a number without using `Display`, which is several times slower.
-    fn put_number(&mut self, number: u64) {
-        push_digits(&mut self.text, number);
-        self.end();
-    }
-
-    /// Continues the current argument with a separator and a number.
-    fn push_number(&mut self, separator: char, number: u64) {
-        self.text.push(separator);
-        push_digits(&mut self.text, number);
-    }
-
-    fn put_count(&mut self, count: usize) {
-        self.put_number(u64::try_from(count).unwrap_or(u64::MAX));
-    }
-
-    fn into_values(self) -> Vec<Value> {
-        let text = Bytes::from(self.text);
-        let begins = std::iter::once(0).chain(self.ends.iter().copied());
-        let indices = begins.zip(&self.ends);
-        indices.map(|(begin, end)| Value::Bytes(text.slice(begin..*end))).collect()
-    }
-}
-
-fn push_digits(text: &mut String, number: u64) {
-    if number >= 10 {
-        push_digits(text, number / 10);
-    }
-    let digit = u8::try_from(number % 10).unwrap_or(0);
-    text.push(char::from(b'0'.wrapping_add(digit)));
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::types::{Key, OwnerId};
-
-    fn texts(values: Vec<Value>) -> Vec<String> {
-        values.into_iter().filter_map(Value::into_string).collect()
-    }
 
     fn owner(id: u8) -> OwnerId {
         OwnerId::parse(&format!("{id:032x}")).unwrap()
@@ -329,7 +248,8 @@ mod tests {
     fn encode(operations: &[Operation], keys: FleetKeys, is_mirrored: bool) -> Option<String> {
         let marker_id = ExpectedMarker { keys, mark: "m".to_owned() };
         let encoder = Encoder { digest: "digest", channel: Some("c"), is_mirrored };
-        Some(texts(encoder.lock_call(8, operations, &marker_id)?)[1..].join("|"))
+        let command = encoder.lock_call(8, operations, &marker_id)?;
+        Some(command.arguments.iter().skip(1).collect::<Vec<_>>().join("|"))
     }
 
     #[test]
@@ -366,20 +286,5 @@ mod tests {
         let keys = || FleetKeys::with_prefix("q:");
         assert_eq!(encode(&[acquire("a", 1, 9), acquire("b", 2, 0)], keys(), false), None);
         assert_eq!(encode(&[Operation::Ping { nonce: 1 }], keys(), false), None);
-    }
-
-    #[test]
-    fn arguments_round_trip() {
-        let mut args = Arguments::of(1);
-        args.put("digest");
-        args.put_count(2);
-        args.put("");
-        args.put_parts(["a", "", "b"]);
-        for number in [0, 7, 10, 1_907, u64::MAX] {
-            args.put_number(number);
-        }
-        let texts = texts(args.into_values());
-        assert_eq!(texts[..4], ["digest", "2", "", "ab"]);
-        assert_eq!(texts[4..], ["0", "7", "10", "1907", "18446744073709551615"]);
     }
 }

@@ -19,12 +19,13 @@ use tokio::{sync::oneshot, task::JoinSet, time::timeout};
 
 use super::{
     config::{ConnectOptions, Endpoint},
-    reply::{not_connected, unreachable},
+    errors::not_connected,
     socket::{Purpose, Socket},
 };
 #[cfg(feature = "rustls")]
 use crate::types::tls::files::LiveConfig;
 use crate::{
+    backend::redis::{transport::host_port::HostPort, wire::failure::unreachable},
     runtime::{
         Mutex,
         dial::dial,
@@ -42,7 +43,7 @@ const MISSING_COLON: &str =
 /// How long a credentials callback may continue, even if its connection attempt has timed out.
 const CALLBACK_LIMIT: Duration = Duration::from_secs(30);
 
-pub(super) struct Connector {
+pub(crate) struct Connector {
     /// The template for each connection. Cloning it preserves TLS settings that depend on the
     /// application's fred features.
     config: Config,
@@ -52,13 +53,13 @@ pub(super) struct Connector {
     sentinel_credentials: Option<Credentials>,
     callback: Option<CredentialsCallback>,
     fetches: Mutex<JoinSet<()>>,
-    pub(super) resolver: Arc<Resolver>,
-    pub(super) timeout: Duration,
+    pub(crate) resolver: Arc<Resolver>,
+    pub(crate) timeout: Duration,
 }
 
 impl Connector {
     #[allow(clippy::unnecessary_wraps, reason = "fails only with the `rustls` feature")]
-    pub(super) fn new(endpoint: Endpoint, options: &ConnectOptions) -> Result<Self, ConfigError> {
+    pub(crate) fn new(endpoint: Endpoint, options: &ConnectOptions) -> Result<Self, ConfigError> {
         let Endpoint { config, requires_tls, sentinel_credentials, .. } = endpoint;
         #[cfg(feature = "rustls")]
         let tls = live_tls(&config, requires_tls, options)?;
@@ -76,19 +77,34 @@ impl Connector {
         })
     }
 
-    pub(super) fn has_callback(&self) -> bool {
+    pub(crate) fn has_callback(&self) -> bool {
         self.callback.is_some()
     }
 
-    pub(super) fn servers(&self) -> &ServerConfig {
+    fn servers(&self) -> &ServerConfig {
         &self.config.server
     }
 
-    pub(super) fn database(&self) -> u8 {
+    /// The configured addresses.
+    pub(crate) fn seeds(&self) -> Vec<HostPort> {
+        self.servers().hosts().iter().map(|seed| HostPort::new(&*seed.host, seed.port)).collect()
+    }
+
+    pub(crate) fn is_cluster(&self) -> bool {
+        self.servers().is_clustered()
+    }
+
+    /// The name under which sentinels monitor the master.
+    pub(crate) fn sentinel_service(&self) -> Option<&str> {
+        let ServerConfig::Sentinel { service_name, .. } = self.servers() else { return None };
+        Some(service_name)
+    }
+
+    pub(crate) fn database(&self) -> u8 {
         self.config.database.unwrap_or(0)
     }
 
-    pub(super) fn uses_tls(&self) -> bool {
+    pub(crate) fn uses_tls(&self) -> bool {
         #[cfg(feature = "rustls")]
         if self.tls.is_some() {
             return true;
@@ -100,12 +116,12 @@ impl Connector {
     /// configured standalone server.
     ///
     /// Cancel safe: dropping the future closes the connection.
-    pub(super) async fn open(
+    pub(crate) async fn open(
         &self,
-        addresses: &[Server],
+        addresses: &[HostPort],
         purpose: Purpose,
     ) -> Result<Socket, NodeFailure> {
-        let seeds = self.servers().hosts();
+        let seeds = self.seeds();
         let addresses = if addresses.is_empty() { &seeds } else { addresses };
         let address = addresses.first().ok_or_else(|| unreachable("no address"))?;
 
@@ -142,9 +158,9 @@ impl Connector {
     }
 
     /// Returns the credentials from the callback if there is one, and otherwise the configured ones.
-    pub(super) async fn credentials(
+    pub(crate) async fn credentials(
         &self,
-        server: &Server,
+        server: &HostPort,
     ) -> Result<Option<Credentials>, NodeFailure> {
         let username = self.config.username.clone();
         let Some(callback) = &self.callback else {
@@ -153,7 +169,7 @@ impl Connector {
         };
 
         let is_path = self.servers().is_unix_socket();
-        let address = if is_path { server.host.to_string() } else { server.to_string() };
+        let address = if is_path { server.host.clone() } else { server.to_string() };
         let fetch = self.fetch(Arc::clone(callback), address);
 
         // The timeout covers the whole connection attempt, so leave half of it for connecting.
@@ -190,9 +206,9 @@ impl Connector {
     }
 
     /// The other addresses are fallbacks, so their errors neither end the attempt nor are reported.
-    pub(super) async fn open_any(
+    pub(crate) async fn open_any(
         &self,
-        addresses: &[Server],
+        addresses: &[HostPort],
         purpose: Purpose,
         credentials: Option<&Credentials>,
     ) -> Result<Socket, Error> {
@@ -204,11 +220,14 @@ impl Connector {
     /// Connects to one address, trying each TLS name of an IP address, or each IP address of a name.
     async fn open_one(
         &self,
-        address: &Server,
+        address: &HostPort,
         purpose: Purpose,
         credentials: Option<&Credentials>,
     ) -> Result<Socket, Error> {
-        let mut address = address.clone();
+        // A seed from a fred configuration can have its own TLS name.
+        let server = Server::new(address.host.as_str(), address.port);
+        let seed = self.servers().hosts().into_iter().find(|seed| *seed == server);
+        let mut address = seed.unwrap_or(server);
         address.host = unbracketed(&address.host).into();
         let config = |server| self.config_for(server, purpose, credentials);
 
@@ -278,7 +297,11 @@ impl Connector {
     }
 
     /// Returns the failure of an attempt that timed out after `limit`, if a lookup is the cause.
-    pub(super) fn slow_lookup(&self, addresses: &[Server], limit: Duration) -> Option<NodeFailure> {
+    pub(crate) fn slow_lookup(
+        &self,
+        addresses: &[HostPort],
+        limit: Duration,
+    ) -> Option<NodeFailure> {
         let cause = addresses
             .iter()
             .find_map(|server| self.resolver.explain_timeout(&server.host, server.port, limit))?;

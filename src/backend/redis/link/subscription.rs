@@ -9,15 +9,9 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use fred::{interfaces::ClientLike, types::RespVersion};
-
-use super::{
-    commands::Commands,
-    reply::{failed_call, is_transient},
-    socket, write_refusal,
-};
+use super::{commands::Commands, write_refusal};
 use crate::{
-    backend::redis::safety::decode::mismatched_reply,
+    backend::redis::{safety::decode::mismatched_reply, wire::failure::is_transient},
     runtime::{Mutex, MutexGuard},
     types::{Key, NodeFailure},
 };
@@ -49,8 +43,7 @@ pub(super) struct Subscription(Mutex<State>);
 
 impl Subscription {
     pub(super) fn new(commands: &Commands) -> Self {
-        let is_available = commands.client.protocol_version() == RespVersion::RESP3
-            && !commands.forbidden.has(SUBSCRIBE);
+        let is_available = commands.connection.has_pushes() && !commands.forbidden.has(SUBSCRIBE);
         Self(Mutex::new(if is_available { State::Untried } else { State::Unavailable }))
     }
 
@@ -79,7 +72,7 @@ impl Subscription {
             Err(failure) if failure.is_forbidden_key() => return Ok(()),
             reply => reply?,
         };
-        let is_allowed = reply.as_i64().ok_or_else(mismatched_reply)? == 1;
+        let is_allowed = reply.as_integer().ok_or_else(mismatched_reply)? == 1;
         if !is_allowed {
             // Every inspection checks the permissions again, but only the first denial is logged.
             if state == State::Untried {
@@ -129,9 +122,9 @@ async fn subscribe(commands: &Commands, channel: &str) -> Result<(), NodeFailure
     // Both are queued in one poll, so that PING, not a lock operation, receives SUBSCRIBE's error.
     let echo = [channel];
     let (sent, pong) =
-        futures::join!(socket::subscribe(&commands.client, channel), commands.send("PING", &echo));
-    let failure = match sent.map_err(|error| failed_call(&error, commands.timeout)).and(pong) {
-        Ok(pong) if pong.as_str().as_deref() == Some(channel) => return Ok(()),
+        futures::join!(commands.connection.subscribe(channel), commands.send("PING", &echo));
+    let failure = match sent.and(pong) {
+        Ok(pong) if pong.as_text().as_deref() == Some(channel) => return Ok(()),
         Ok(_) => mismatched_reply(),
         Err(failure) => failure,
     };

@@ -5,22 +5,29 @@ use std::{
     time::Duration,
 };
 
-use fred::{clients::Client, types::Value};
+use tokio::time::timeout;
 
-use super::{forbidden::Forbidden, reply::is_transient, socket::request};
+use super::forbidden::Forbidden;
 use crate::{
-    backend::redis::protocol::mirror::Mirroring,
+    backend::redis::{
+        protocol::mirror::Mirroring,
+        wire::{Command, Connection, Value, failure::is_transient},
+    },
+    runtime::RandomSource,
     types::{Key, NodeFailure, NodeName},
 };
 
-/// Sends commands on one connection, each with a timeout.
-pub(super) struct Commands {
+/// Sends commands on one connection.
+#[derive(Clone, Debug)]
+pub(crate) struct Commands {
     pub(super) node: NodeName,
-    pub(super) client: Client,
-    pub(super) timeout: Duration,
+    pub(super) connection: Arc<dyn Connection>,
+    /// The limit for each command.
+    pub(super) timeout: Option<Duration>,
     pub(super) forbidden: Arc<Forbidden>,
     pub(super) loaded: Arc<Loaded>,
     pub(super) mirroring: Arc<Mirroring>,
+    pub(super) random: RandomSource,
 }
 
 /// Which scripts a connection has loaded.
@@ -31,12 +38,18 @@ pub(super) struct Loaded {
 }
 
 impl Commands {
-    pub(super) async fn send(
+    pub(super) fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { timeout: Some(timeout), ..self.clone() }
+    }
+
+    pub(crate) async fn send(
         &self,
         command: &'static str,
         args: &[&str],
     ) -> Result<Value, NodeFailure> {
-        request(&self.client, command, args, self.timeout).await
+        let reply = self.connection.send(Command::new(command, args));
+        let Some(after) = self.timeout else { return reply.await };
+        timeout(after, reply).await.unwrap_or(Err(NodeFailure::Timeout { after }))
     }
 
     /// Sends an optional command. Returns `None` if the server refuses it, or did so recently.
@@ -72,11 +85,11 @@ impl Commands {
         }
     }
 
-    pub(super) async fn get(&self, key: &Key) -> Result<Option<String>, NodeFailure> {
+    pub(crate) async fn get(&self, key: &Key) -> Result<Option<String>, NodeFailure> {
         let value = self.send("GET", &[key.as_str()]).await?;
-        if value.is_null() {
+        if value == Value::Nil {
             return Ok(None);
         }
-        Ok(Some(value.into_string().unwrap_or_default()))
+        Ok(Some(value.to_text().unwrap_or_default()))
     }
 }

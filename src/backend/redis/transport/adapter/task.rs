@@ -15,7 +15,7 @@ use tokio::task::{JoinError, JoinHandle};
 
 /// fred's I/O task. Dropping it closes the connection.
 #[derive(Debug)]
-pub(super) struct Task {
+pub(crate) struct Task {
     handle: JoinHandle<Result<(), Error>>,
     client: Client,
 }

@@ -1,13 +1,13 @@
 //! Identifies a new connection and kills its predecessors on the server.
 
-use super::{
-    commands::Commands,
-    reply::{CLOSED_IN_HANDSHAKE, is_closed, unreachable},
-};
+use super::commands::Commands;
 use crate::{
-    backend::redis::protocol::{
-        LinkId,
-        server_info::{identifies_process, info_field, run_id},
+    backend::redis::{
+        protocol::{
+            LinkId,
+            server_info::{identifies_process, info_field, run_id},
+        },
+        wire::failure::{CLOSED_IN_HANDSHAKE, is_closed, unreachable},
     },
     types::{ErrorCode, NodeFailure},
 };
@@ -34,7 +34,7 @@ impl Commands {
         };
         let (info, client_id) = futures::join!(self.send("INFO", &["server"]), read_id);
 
-        let info = info?.into_string().unwrap_or_default();
+        let info = info?.to_text().unwrap_or_default();
         let is_sentinel = info_field(&info, "redis_mode") == Some("sentinel")
             || info_field(&info, "server_mode") == Some("sentinel");
         if is_sentinel {
@@ -52,7 +52,7 @@ impl Commands {
             return Err(NodeFailure::Unfit { reason: NO_RUN_ID.to_owned() });
         }
 
-        let client_id = client_id?.and_then(|id| id.as_i64());
+        let client_id = client_id?.and_then(|id| id.as_integer());
 
         // Skip the connections to other server processes, whose IDs could belong to other clients here.
         let mut has_ended_stale = true;

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use fred::types::Value;
-
 use super::commands::Commands;
 use crate::{
     backend::redis::{
@@ -11,8 +9,8 @@ use crate::{
             FleetKeys, Inspection, admin::SCAN_START, remaining_ttl, script::MIRROR_COMMANDS,
         },
         safety::decode::mismatched_reply,
+        wire::Value,
     },
-    runtime::RandomSource,
     types::{Key, NodeFailure},
 };
 
@@ -32,7 +30,7 @@ impl Commands {
         info: &mut Inspection,
         keys: &FleetKeys,
     ) -> Result<(), NodeFailure> {
-        let new_id = (!keys.is_read_only).then(|| format!("{:032x}", RandomSource::System.bits()));
+        let new_id = (!keys.is_read_only).then(|| format!("{:032x}", self.random.bits()));
         self.read_mirror(info, keys, new_id.as_deref()).await?;
         self.mirroring.update(keys, info);
         Ok(())
@@ -58,7 +56,7 @@ impl Commands {
             return Ok(());
         }
         let reply = self.on_mirror(&[&keys.mirror], &info.mirror_inspection(new_id)).await?;
-        reply.as_str().and_then(|reply| info.note_mirror(&reply)).ok_or_else(mismatched_reply)
+        reply.as_text().and_then(|reply| info.note_mirror(&reply)).ok_or_else(mismatched_reply)
     }
 
     /// Returns a key's value and remaining TTL, even if it has been evicted.
@@ -68,12 +66,9 @@ impl Commands {
         key: &Key,
     ) -> Result<Option<(String, Duration)>, NodeFailure> {
         let command = if self.mirroring.adopts(key) { "adopt" } else { "read" };
-        let Value::Array(reply) = self.on_mirror(&[mirror, key], &[command]).await? else {
-            return Err(mismatched_reply());
-        };
-
-        let [pttl, value] = reply.as_slice() else { return Err(mismatched_reply()) };
-        let pttl = pttl.as_i64().ok_or_else(mismatched_reply)?;
+        let reply = self.on_mirror(&[mirror, key], &[command]).await?;
+        let Some([pttl, value]) = reply.as_list() else { return Err(mismatched_reply()) };
+        let pttl = pttl.as_integer().ok_or_else(mismatched_reply)?;
         let value = value.as_bytes().ok_or_else(mismatched_reply)?;
         Ok(remaining_ttl(pttl).map(|left| (String::from_utf8_lossy(value).into_owned(), left)))
     }
@@ -89,8 +84,7 @@ impl Commands {
             return Ok((SCAN_START.to_owned(), Vec::new()));
         };
         let reply = self.on_mirror(&[mirror], &["scan", cursor, prefix.as_str()]).await?;
-        let mut reply = reply.into_array().into_iter();
-        let next = reply.next().and_then(Value::into_string).ok_or_else(mismatched_reply)?;
-        Ok((next, reply.collect()))
+        let Some([next, keys @ ..]) = reply.as_list() else { return Err(mismatched_reply()) };
+        Ok((next.to_text().ok_or_else(mismatched_reply)?, keys.to_vec()))
     }
 }

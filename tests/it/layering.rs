@@ -37,6 +37,28 @@ fn dependencies_point_in_one_direction() {
     assert!(all.is_empty(), "{all:#?}");
 }
 
+/// The adapter, and the modules of the public items that take fred's types.
+const MAY_USE_FRED: [&str; 4] = [
+    "crate::backend::redis::transport::adapter",
+    "crate::backend::redis::transport::fence",
+    "crate::client::builder",
+    "crate::fenced::redis",
+];
+
+#[test]
+fn only_the_adapter_and_the_public_api_use_fred() {
+    let uses_fred = |text: &str| {
+        let mut lines = text.lines().take_while(|line| *line != "mod tests {");
+        lines.any(|line| line.split("//").next().unwrap().contains("fred::"))
+    };
+    let mut users = load("src");
+    users.retain(|_, text| uses_fred(text));
+    assert!(!users.is_empty());
+
+    users.retain(|module, _| !MAY_USE_FRED.iter().any(|allowed| is_within(module, allowed)));
+    assert!(users.is_empty(), "{:?}", users.keys());
+}
+
 /// The modules that the core may import, besides its own.
 const PURE: [&str; 4] = [
     "crate::runtime::Moment",

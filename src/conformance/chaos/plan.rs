@@ -132,7 +132,7 @@ pub struct Plan {
     pub transfer_pause: Duration,
     /// Whether to kill servers and clients in addition to the faults that the seed draws. If faults
     /// come one at a time, a full recovery also separates them, which `length` excludes.
-    #[serde(default, alias = "has_extra_kills")]
+    #[serde(default)]
     pub is_dense: bool,
     /// Restricts the faults to these, unless it is empty.
     pub only_faults: Vec<String>,

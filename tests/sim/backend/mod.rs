@@ -1,6 +1,7 @@
 //! The Redis backend, grouped like `src/backend/redis`.
 
 mod protocol;
+mod link;
 mod admission;
 mod driver;
 mod quorum;

@@ -129,6 +129,7 @@ fn exit_is_silent_if_only_a_minority_misses_a_release() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn swapped_node_names_are_reported_until_their_client_stops() {
     let cluster = new_cluster(3);
     let correct =

@@ -131,7 +131,7 @@ async fn excessive_drift_allows_two_holders() {
         let scene = Scene::bare_quorum().await;
         scene.cluster.set_clock_rate(N1, ppm);
         let valid = scene.first.remaining();
-        sleep(valid.saturating_sub(MS(10))).await;
+        sleep(valid.saturating_sub(MS(50))).await;
         assert_eq!(scene.double_holders().await, double_holders, "{ppm} ppm");
         assert_eq!(scene.broken(), []);
     }

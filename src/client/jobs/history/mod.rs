@@ -249,7 +249,9 @@ impl History {
         if at < earliest || self.has_succeeded(at) {
             return None;
         }
-        self.last_attempts.range(now..).next().copied()
+        let end_of_pause = *self.last_attempts.range(now..).next()?;
+        // The replica that has failed last keeps the lock during its backoff.
+        Some(self.retry.map_or(end_of_pause, |retry| retry.due.max(end_of_pause)))
     }
 
     /// Prevents any retry of the latest occurrence, whatever limit a replica has.

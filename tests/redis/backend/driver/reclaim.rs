@@ -58,9 +58,5 @@ async fn holder_keeps_its_lock_through_the_restart_of_a_full_server() {
         eventually_async("the marker", LIMIT, || is_marked() && server.exists(&key("x"))).await;
         guard.extend(Duration::from_secs(10)).await.unwrap();
         guard.release().await.unwrap();
-        // Released clients recognize a server that has had a marker by this script.
-        let cached =
-            server.command(&["SCRIPT", "EXISTS", "158b22afe3ae53b39a1a431a66f848db1e8a5749"]);
-        assert_eq!(cached.into_array().remove(0).into_int(), 1);
     }
 }

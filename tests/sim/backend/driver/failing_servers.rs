@@ -70,7 +70,8 @@ async fn read_only_server_does_not_receive_every_pending_release_on_each_connect
     drop(held);
     sleep(SECS(10)).await;
     let calls = calls_in(&cluster, SECS(10)).await;
-    assert!((10..=100).contains(&calls), "{calls}");
+    // A connection takes about ten commands.
+    assert!((10..=200).contains(&calls), "{calls}");
     set_error(&cluster, None);
     sleep(SECS(3)).await;
     assert_eq!(locker.holders().await.unwrap(), []);

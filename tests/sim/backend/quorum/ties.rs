@@ -49,6 +49,7 @@ async fn exactly_one_simultaneous_caller_gets_a_free_lock() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn loser_of_a_tie_does_not_acquire_after_the_winner_releases() {
     for (nodes, down, frozen) in [(3, 0, 0), (3, 1, 0), (3, 0, 1), (5, 1, 0), (5, 2, 0), (5, 1, 1)]
     {

@@ -477,7 +477,7 @@ async fn resent_request_does_not_hand_off_a_held_lock() {
         let second = wait(&connect(&cluster).await);
         sleep(MS(10)).await;
         let client = cluster.client();
-        let first = Locker::builder().new_fleet().node_timeout(MS(500)).sim_client(&client);
+        let first = Locker::builder().new_fleet().node_timeout(MS(800)).sim_client(&client);
         let first = first.connect().await.unwrap();
         client.set_link(0, LinkFaults::latency(40, 40));
         let options = LockOptions::new().ttl(MS(1_000)).wait_timeout(MS(end));
@@ -494,7 +494,8 @@ async fn resent_request_does_not_hand_off_a_held_lock() {
             let other = tokio::spawn(async move { other.try_acquire("other").await.map(drop) });
             sleep(MS(30)).await;
             cluster.flush_scripts(0);
-            sleep(MS(165)).await;
+            // The inspection that reloads the scripts takes five round trips.
+            sleep(MS(485)).await;
             cluster.delete_key(0, KEY);
             other.await.unwrap().unwrap();
         }

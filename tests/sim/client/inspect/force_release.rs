@@ -26,7 +26,9 @@ async fn forced_release_wakes_the_first_waiter_and_keeps_the_queue() {
                 .keys(0)
                 .into_iter()
                 .filter(|(key, _)| key.ends_with(":r") && !key.contains(":lock:"))
-                .map(|(key, entries)| (cluster.pttl(0, &key), entries))
+                .map(|(key, entries)| {
+                    (cluster.now() + MS(cluster.pttl(0, &key).cast_unsigned()), entries)
+                })
                 .collect::<Vec<_>>()
         };
         let before = queues();

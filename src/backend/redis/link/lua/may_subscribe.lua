@@ -1,5 +1,5 @@
--- Returns 1 if the client may use the channel ARGV[1], and 0 otherwise, without writing to the ACL log.
--- Redis before 7.0 cannot check this and returns 1.
+-- Returns 1 if the client may use the channel ARGV[1], and 0 otherwise.
+-- Redis before 7.0 can only check PUBLISH, by calling it. Without it, waiters would await messages that never come.
 local function allows(...)
   -- pcall: a renamed command raises an error.
   local exists, is_allowed = pcall(redis.acl_check_cmd, ...)
@@ -7,6 +7,6 @@ local function allows(...)
 end
 
 if not redis.acl_check_cmd then
-  return 1
+  return tonumber(redis.pcall('PUBLISH', ARGV[1], '')) and 1 or 0
 end
 return allows('SUBSCRIBE', ARGV[1]) and allows('PING', ARGV[1]) and allows('PUBLISH', ARGV[1], '') and 1 or 0

@@ -95,6 +95,6 @@ async fn watchers_share_their_requests_until_the_last_one_leaves() {
     let _guard = locker.acquire("lock-42").await.unwrap();
     assert!(timeout(SECS(1), changes.next()).await.unwrap().flatten().is_some());
     drop(changes);
-    assert!(!trace(&cluster, 5).await.contains("ReadKeys"));
-    assert!(busy.contains("ReadKeys"), "{busy}");
+    assert!(!trace(&cluster, 5).await.contains("lock-99"));
+    assert!(busy.contains("lock-99"), "{busy}");
 }

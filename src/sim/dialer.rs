@@ -6,10 +6,7 @@ use std::{
     time::Duration,
 };
 
-use futures::{
-    FutureExt,
-    future::{BoxFuture, ready},
-};
+use futures::future::{BoxFuture, ready};
 use tokio::{sync::mpsc, time::sleep};
 
 use super::{deployment::MasterReport, messages::Request, world::World};
@@ -101,7 +98,11 @@ impl Connection for SimConnection {
     }
 
     fn subscribe(&self, channel: &str) -> BoxFuture<'_, Result<(), NodeFailure>> {
-        self.send(Command::new("SUBSCRIBE", &[channel])).map(|reply| reply.map(drop)).boxed()
+        let request = Request::Command(Command::new("SUBSCRIBE", &[channel]));
+        Box::pin(async {
+            drop(self.world.send(self.id, request));
+            Ok(())
+        })
     }
 }
 

@@ -12,7 +12,10 @@ impl Context<'_> {
     pub(super) fn run(&mut self, command: &[&str]) -> Result<Value, String> {
         let (source, key_count, rest) = match *command {
             ["SCRIPT", "LOAD", source] => return Ok(self.cache(source).into()),
-            ["EVAL", source, key_count, ref rest @ ..] => (Arc::from(source), key_count, rest),
+            ["EVAL", source, key_count, ref rest @ ..] => {
+                self.cache(source);
+                (Arc::from(source), key_count, rest)
+            }
             ["EVALSHA", digest, key_count, ref rest @ ..] => {
                 (Arc::clone(self.master.scripts.get(digest).ok_or(NO_SCRIPT)?), key_count, rest)
             }

@@ -23,9 +23,8 @@ pub struct Diagnosis {
     /// `CLIENT` commands, and `SUBSCRIBE` on Redis 6, are retried on the next connection.
     ///
     /// - Without the permissions for queues, a client's waiters poll. Other clients' waiters that
-    ///   rely on it for a hand-off or notification can take up to 2 s. So can its own waiters on
-    ///   Redis 6 without `PUBLISH`. A holder also cannot restore its missing keys while others
-    ///   wait.
+    ///   rely on it for a hand-off or notification can take up to 2 s. A holder also cannot restore
+    ///   its missing keys while others wait.
     /// - Without `PING`, waiters poll, because the client cannot confirm its subscription.
     /// - Without `CLIENT KILL`, a holder whose connection broke during the acquisition may be
     ///   unable to use that node until the node restarts.

@@ -420,27 +420,28 @@ async fn try_run_does_not_skip_work_behind_its_own_failed_release() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn late_probes_and_scratch_writes_leave_a_client_ready_while_its_writes_succeed() {
-    for probe_delay in [HOUR, Duration::ZERO] {
-        let model = Model::default();
-        let locker = patient(&model, SECS(3)).await;
-        let guard = locker.acquire("renewed").await.unwrap();
-        model.state().probe_delay = probe_delay;
-        model.state().failing = Some(("/pro", Fault::SlowRequest(HOUR)));
-        let check = async {
-            for _ in 0..300 {
-                sleep(MS(100)).await;
-                assert!(locker.is_ready(), "{locker:?}");
-            }
-            drop(guard);
-            sleep(SECS(15)).await;
-            assert!(!locker.is_ready());
-        };
-        // This name is as slow as the scratch key, and its failures cause the scratch writes.
-        let wanted = names("problem", 10);
-        tokio::select! {
-            _ = join_all(wanted.iter().map(|name| locker.acquire(name))) => unreachable!(),
-            () = check => {}
-        }
+async fn late_probes_leave_a_client_ready_only_while_its_writes_succeed() {
+    let model = Model::default();
+    let locker = patient(&model, MINUTE).await;
+    model.state().probe_delay = HOUR;
+    for _ in 0..100 {
+        locker.acquire("x").await.unwrap().release().await.unwrap();
+        sleep(MS(300)).await;
+        assert!(locker.is_ready(), "{locker:?}");
     }
+    model.state().outage = Some(Fault::SlowRequest(HOUR));
+    sleep(SECS(9)).await;
+    assert!(!locker.is_ready());
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewals_do_not_hide_that_insertions_hang() {
+    let model = Model::default();
+    let locker = patient(&model, SECS(2)).await;
+    let _renewed = locker.acquire("renewed").await.unwrap();
+    // This matches the scratch key too.
+    model.state().failing = Some(("/pro", Fault::SlowRequest(HOUR)));
+    let wanted = names("problem", 10);
+    timeout(SECS(20), join_all(wanted.iter().map(|name| locker.acquire(name)))).await.unwrap_err();
+    assert!(!locker.is_ready());
 }

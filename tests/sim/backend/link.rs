@@ -25,8 +25,12 @@ async fn data_loss_at_any_point_of_a_first_inspection_admits_no_second_holder() 
             // Each command takes at least 2 ms, so a fault can also separate pipelined ones.
             cluster.limit_speed(0, MS(1));
 
-            let second =
-                Locker::builder().sim(&cluster).wait_timeout(MINUTE).connect_lazy().unwrap();
+            let second = Locker::builder()
+                .sim(&cluster)
+                .existing_fleet()
+                .wait_timeout(MINUTE)
+                .connect_lazy()
+                .unwrap();
             sleep(MS(offset_ms)).await;
             has_swept_the_inspection |= second.is_ready();
             fault(&cluster);

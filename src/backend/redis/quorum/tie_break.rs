@@ -53,15 +53,17 @@ pub(super) async fn break_tie(claim: &mut Claim, params: &LockParams, started: I
 
     // 1. Yield to a holder, and to an earlier caller.
     while may_win_tie(claim.votes.outcomes(), &mut rivals) {
-        // 2. Back off, and stop while there is still time to leave the queues.
-        if round > 0 {
-            sleep(TIE_BREAK.random_delay(round, &claim.quorum().random)).await;
-        }
+        // 2. Back off, unless there would be no time left to leave the queues.
+        let random = &claim.quorum().random;
+        let delay = if round > 0 { TIE_BREAK.random_delay(round, random) } else { Duration::ZERO };
         let has_failure = claim.votes.outcomes().any(|node| matches!(node, NodeOutcome::Failed(_)));
         let limit = time_limit(has_failure, round_trip, node_timeout);
         let time_to_leave = if if_held == IfHeld::BreakTie { round_trip } else { Duration::ZERO };
-        if started.elapsed().saturating_add(time_to_leave) >= limit {
+        if started.elapsed().saturating_add(delay).saturating_add(time_to_leave) >= limit {
             break;
+        }
+        if round > 0 {
+            sleep(delay).await;
         }
 
         // 3. Only the oldest caller queues. One that may still yield must not be handed its votes.

@@ -16,6 +16,7 @@ impl HostPort {
         Self { host: host.into(), port }
     }
 
+    /// Parses `host:port`. An IPv6 host may be written with or without brackets.
     pub(crate) fn parse(address: &str) -> Option<Self> {
         let (host, port) = address.rsplit_once(':')?;
         Some(Self::new(host, port.parse().ok()?))

@@ -37,7 +37,7 @@ pub(crate) trait Connection: Debug + Send + Sync {
     /// Whether the connection can receive messages beside its replies, which needs RESP3.
     fn has_pushes(&self) -> bool;
 
-    /// Sends `SUBSCRIBE`. The next command may receive its error reply.
+    /// Sends `SUBSCRIBE`, without awaiting a reply. The next command may receive its error reply.
     fn subscribe(&self, channel: &str) -> BoxFuture<'_, Result<(), NodeFailure>>;
 }
 

@@ -94,3 +94,14 @@ fn record_is_bounded_and_keeps_any_text() {
     assert_eq!(stored(&value), history);
     assert!(value.starts_with("writer 7 0 1 ") && value.len() < 1_500, "{value}");
 }
+
+#[test]
+fn last_attempt_is_not_expected_during_a_backoff() {
+    let mut history = History::default();
+    history.start("own", 600);
+    history.expect_last_attempt(690);
+    assert_eq!(history.pending_last_attempt(0, 686), Some(690));
+
+    history.retry = Some(Retry { due: 705, needs_standby: true });
+    assert_eq!(history.pending_last_attempt(0, 686), Some(705));
+}

@@ -27,12 +27,14 @@ fn set_error(cluster: &SimCluster, error: Option<&str>) {
     (0..cluster.len()).for_each(|node| cluster.set_error(node, error));
 }
 
-/// Counts the commands, inspections and connection attempts that the first node receives.
+/// Counts the lock calls, inspections and connection attempts that the first node receives.
 async fn calls_in(cluster: &SimCluster, duration: Duration) -> usize {
     cluster.start_trace();
     sleep(duration).await;
     let trace = cluster.take_trace();
-    trace.lines().filter(|line| line.contains("→ n0 ") && !line.ends_with("Close")).count()
+    let is_call =
+        |line: &&str| ["Open", "Command(INFO)", ":lock:"].iter().any(|part| line.contains(part));
+    trace.lines().filter(|line| line.contains("→ n0 ")).filter(is_call).count()
 }
 
 #[tokio::test(start_paused = true)]
@@ -70,8 +72,7 @@ async fn read_only_server_does_not_receive_every_pending_release_on_each_connect
     drop(held);
     sleep(SECS(10)).await;
     let calls = calls_in(&cluster, SECS(10)).await;
-    // A connection takes about ten commands.
-    assert!((10..=200).contains(&calls), "{calls}");
+    assert!((10..=100).contains(&calls), "{calls}");
     set_error(&cluster, None);
     sleep(SECS(3)).await;
     assert_eq!(locker.holders().await.unwrap(), []);

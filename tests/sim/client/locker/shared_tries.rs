@@ -231,3 +231,18 @@ async fn try_run_tries_again_after_split_votes() {
     }
     assert_eq!(locker.try_run("r", async |_| Ok::<_, RunError>(7)).await, Ok(Some(7)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn outage_does_not_lengthen_the_pause_after_a_tie() {
+    let cluster = new_cluster(3);
+    let locker = connect(&cluster).await;
+    for (node, owner) in ["a", "b", "c"].into_iter().enumerate() {
+        cluster.set_key(node, "quorumlock:lock:r", Some(owner), Some(MS(7_000)));
+        cluster.freeze(node);
+    }
+    let thaw = async {
+        sleep(MS(4_000)).await;
+        (0..3).for_each(|node| cluster.thaw(node));
+    };
+    assert_eq!(tokio::join!(locker.try_run("r", succeed), thaw).0, Ok(None));
+}

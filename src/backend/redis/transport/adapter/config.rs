@@ -419,7 +419,6 @@ fn database(kind: Kind, url: &Url) -> Result<Option<u8>, &'static str> {
     }
 }
 
-/// Parses `host:port`. An IPv6 host may be written with or without brackets.
 #[cfg(test)]
 mod tests {
     use super::*;

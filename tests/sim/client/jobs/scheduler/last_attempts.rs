@@ -80,8 +80,9 @@ async fn status_shows_the_attempt_of_each_replica_in_turn() {
 
     let starts = job.seconds_of_starts_by(790).await;
     assert_eq!(starts.len(), 6, "{starts:?}");
+    // A replica that finds the lock held awaits a poll before it queues.
     assert!(
-        starts[4].abs_diff(first) <= 1 && starts[5].abs_diff(second) <= 1,
+        starts[4].abs_diff(first) <= 1 && starts[5].abs_diff(second) <= 2,
         "{starts:?}, {first}, {second}"
     );
 }

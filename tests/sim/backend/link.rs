@@ -4,7 +4,7 @@ use quorumlock::{Locker, sim::SimCluster};
 use tokio::time::sleep;
 
 use crate::{
-    fixture::{connect_with, new_cluster, new_fleet},
+    fixture::{connect_with, new_cluster},
     support::timing::{MINUTE, MS},
 };
 
@@ -20,17 +20,13 @@ async fn data_loss_at_any_point_of_a_first_inspection_admits_no_second_holder() 
         let mut has_swept_the_inspection = false;
         for offset_ms in (0..70).step_by(2) {
             let cluster = new_cluster(1);
-            let holder = connect_with(&cluster, new_fleet().without_renewal()).await;
+            let holder = connect_with(&cluster, Locker::builder().without_renewal()).await;
             let first = holder.acquire_fenced("r").await.unwrap();
             // Each command takes at least 2 ms, so a fault can also separate pipelined ones.
             cluster.limit_speed(0, MS(1));
 
-            let second = Locker::builder()
-                .sim(&cluster)
-                .existing_fleet()
-                .wait_timeout(MINUTE)
-                .connect_lazy()
-                .unwrap();
+            let second =
+                Locker::builder().sim(&cluster).wait_timeout(MINUTE).connect_lazy().unwrap();
             sleep(MS(offset_ms)).await;
             has_swept_the_inspection |= second.is_ready();
             fault(&cluster);

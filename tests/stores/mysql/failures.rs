@@ -160,12 +160,13 @@ async fn refusal_closes_idle_connections_without_aborting_them() {
     let server = used(MySql::start());
     let store = store(&server);
     store.probe(&Probe::default()).await.unwrap();
-    // Calls share one connection if each completes in its first poll.
-    let started = Instant::now();
-    while connections(&server) < 2 {
-        assert!(started.elapsed() < LIMIT, "concurrent calls open no second connection");
-        tokio::try_join!(store.get("a"), store.get("b"), store.get("c")).unwrap();
-    }
+    // Two blocked calls use two connections, and leave no handshake unfinished.
+    let mut blocker = MySqlConnection::connect(&server.url()).await.unwrap();
+    blocker.execute("LOCK TABLES quorumlock_entries WRITE").await.unwrap();
+    let (first, second) = tokio::join!(store.get("a"), store.get("b"));
+    assert!(first.is_err() && second.is_err());
+    blocker.close().await.unwrap();
+    eventually("the blocker to leave", LIMIT, || connections(&server) == 2);
 
     server.sql("SET GLOBAL read_only = ON");
     store.probe(&Probe::default()).await.unwrap_err();

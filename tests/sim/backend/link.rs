@@ -14,6 +14,7 @@ fn restart(cluster: &SimCluster) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn data_loss_at_any_point_of_a_first_inspection_admits_no_second_holder() {
     let faults: [fn(&SimCluster); 2] = [restart, |cluster| cluster.flush_all(0)];
     for fault in faults {

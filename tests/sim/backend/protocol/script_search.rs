@@ -100,6 +100,7 @@ async fn connect(cluster: &SimCluster) -> Admitted<RedisLink> {
 }
 
 /// Returns the index of the first step that breaks the invariant.
+#[expect(clippy::too_many_lines, reason = "one arm for each step")]
 async fn play(steps: &[(Step, usize)], denied: Option<&str>) -> Option<usize> {
     let cluster = new_cluster(1);
     let link = connect(&cluster).await;

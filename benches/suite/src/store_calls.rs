@@ -81,13 +81,13 @@ pub fn child(arguments: &[&str]) {
         if file.is_some() {
             let mut connection = SqliteConnection::connect(url).await.expect("connected");
             print_time(async || {
-                drop(sqlx::query(LIST).fetch_all(&mut connection).await.expect(LIST))
+                drop(sqlx::query(LIST).fetch_all(&mut connection).await.expect(LIST));
             })
             .await;
         } else {
             let mut connection = MySqlConnection::connect(url).await.expect("connected");
             print_time(async || {
-                drop(sqlx::query(LIST).fetch_all(&mut connection).await.expect(LIST))
+                drop(sqlx::query(LIST).fetch_all(&mut connection).await.expect(LIST));
             })
             .await;
         }

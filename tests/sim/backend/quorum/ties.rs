@@ -317,3 +317,19 @@ async fn every_burst_on_a_local_network_has_a_winner() {
         assert_eq!(results.iter().flatten().count(), 1, "{tick}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn queued_try_checks_for_a_hand_off_before_it_yields() {
+    let cluster = new_cluster(3);
+    let oldest = at_distance(&cluster, [50, 50, 50]).await;
+    for (node, digit) in [(1, "e"), (2, "f")] {
+        let later_owner = digit.repeat(32);
+        cluster.set_key(node, "quorumlock:lock:x", Some(&later_owner), Some(MS(5_000)));
+    }
+
+    cluster.start_trace();
+    assert!(oldest.try_acquire("x").await.unwrap_err().is_contended());
+    let trace = cluster.take_trace();
+    let is_request = |line: &&str| line.contains("→ n1 ") && line.contains("\"acquire ");
+    assert!(trace.lines().rfind(is_request).unwrap().contains(" last "), "{trace}");
+}

@@ -125,7 +125,7 @@ async fn try_run_does_not_skip_a_free_lock_beside_an_overloaded_node() {
     process.set_link(2, LinkFaults::latency(75, 75));
     // The other nodes grant these at once, while their requests to node 2 stay in flight.
     let load = async {
-        for n in 0..400 {
+        for n in 0..2_000 {
             locker.try_acquire(&format!("load{n}")).await.ok();
         }
     };

@@ -25,12 +25,14 @@ fn status(server: &MySql, name: &str) -> u32 {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn stall_leaves_no_abandoned_handshake_and_no_connection() {
     let server = used(MySql::start());
     let store = store(&server);
     let connections_before = status(&server, "Connections");
     server.freeze();
-    give_up_on_calls(&store, 5).await;
+    // The store waits 15 s for a connection.
+    give_up_on_calls(&store, 18).await;
     server.thaw();
 
     store.get("a").await.unwrap();

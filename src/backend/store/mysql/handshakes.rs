@@ -125,3 +125,19 @@ impl Pace {
         self.answered.notify_waiters();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silent_server_gets_one_handshake_per_interval() {
+        let pace = Pace::default();
+        let silent = Moment::ORIGIN.plus(SILENT_AFTER);
+        let turns = [Moment::ORIGIN, Moment::ORIGIN, silent, silent].map(|now| pace.try_turn(now));
+        assert_eq!(turns, [Ok(()), Ok(()), Ok(()), Err(INTERVAL)]);
+
+        pace.end_silence();
+        assert_eq!(pace.try_turn(silent), Ok(()));
+    }
+}

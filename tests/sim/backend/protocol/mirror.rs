@@ -366,3 +366,24 @@ async fn slow_inspection_keeps_the_locks_of_a_mirror_that_is_in_use_again() {
         assert_eq!(entries(&cluster), 1, "after {delay} ms");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn batched_reads_protect_the_records_that_are_older_than_the_mirror() {
+    // Reads are only batched once the client's window has opened.
+    const JOBS: usize = 700;
+    let cluster = new_cluster(1);
+    cluster.send_together(128);
+    let count_runs = async || {
+        let locker = connect_with(&cluster, patient()).await;
+        let job = async |n| locker.once(&format!("j{n}"), HOUR, async |_| Ok::<_, ()>(())).await;
+        let results = join_all((0..JOBS).map(job)).await;
+        locker.shutdown().await;
+        results.into_iter().map(Result::unwrap).filter(|run| *run != Once::AlreadyRan).count()
+    };
+    assert_eq!(count_runs().await, JOBS);
+
+    cluster.set_eviction_policy(0, "volatile-lru");
+    assert_eq!(count_runs().await, 0);
+    cluster.evict(0, |key| key.contains(":done:"));
+    assert_eq!(count_runs().await, 0);
+}

@@ -10,7 +10,8 @@ pub(super) enum Direction {
 
 /// The latency and faults of the link between one client and one node.
 ///
-/// Defaults to 1 ms each way and no faults.
+/// Defaults to 1 ms each way and no faults. Losses spare the handshake, and most commands of an
+/// inspection or an administrative call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LinkFaults {

@@ -114,7 +114,7 @@ fn only_trusted_code_vouches_to_the_core() {
     ] {
         let callers = sources.iter().filter(|source| {
             let production = source.text.split("\n#[cfg(test)]").next().unwrap();
-            // `Link::confirmed` has no argument, and only starts a check.
+            // `RedisLink::confirmed` has no argument, and only starts a check.
             production.replace(".confirmed()", "").contains(call) && !source.path.starts_with(&core)
         });
         let callers: Vec<_> = callers.map(|source| source.path.clone()).collect();

@@ -66,9 +66,9 @@ const PURE: [&str; 4] = [
     "crate::backend::redis::by_owner",
     "crate::backend::redis::protocol",
 ];
-/// Words that perform I/O, read a clock, draw random numbers or share state. The last three are items of
-/// pure modules that do so.
-const EFFECTS: [&str; 17] = [
+/// Words that perform I/O, read a clock, draw random numbers or share state. The last is a method of a
+/// type in a pure module.
+const EFFECTS: [&str; 15] = [
     "tokio",
     "fred",
     "futures",
@@ -84,8 +84,6 @@ const EFFECTS: [&str; 17] = [
     "Mutex",
     "atomic",
     "random",
-    "Link",
-    "Node",
 ];
 
 #[test]

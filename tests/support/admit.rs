@@ -8,7 +8,8 @@ use std::{
 use quorumlock::{
     NodeFailure, OwnerId,
     internal::{
-        ExpectedMarker, FleetKeys, InspectionScope, Link, MarkState, Marker, Operation, Outcome,
+        ExpectedMarker, FleetKeys, InspectionScope, MarkState, Marker, Operation, Outcome,
+        RedisLink,
     },
 };
 use tokio::time::timeout;
@@ -19,14 +20,14 @@ const LOAD: InspectionScope = InspectionScope { durability: false, scripts: true
 
 /// A link and the marker ID for its requests.
 #[derive(Debug)]
-pub struct Admitted<L> {
-    pub link: L,
+pub struct Admitted {
+    pub link: RedisLink,
     marker_id: ExpectedMarker,
 }
 
-impl<L: Link> Admitted<L> {
+impl Admitted {
     /// Loads the scripts and admits the node if necessary.
-    pub async fn admit(link: L) -> Self {
+    pub async fn admit(link: RedisLink) -> Self {
         let marker_id = expected_marker(&link, false).await.expect("admitted");
         Self { link, marker_id }
     }
@@ -50,7 +51,7 @@ impl<L: Link> Admitted<L> {
         Box::pin(self.link.inspect(&FleetKeys::with_prefix(PREFIX), LOAD, LIMIT)).await.ok();
     }
 
-    /// As [`Link::call`], for at most `timeout`.
+    /// As [`RedisLink::call`], for at most `timeout`.
     pub fn call(
         &self,
         operation: &Operation,
@@ -60,7 +61,7 @@ impl<L: Link> Admitted<L> {
         async move { within(timeout, outcome).await }
     }
 
-    /// Sends the operations in as few calls as [`Link::call_batch`] allows, and waits for at most `timeout`.
+    /// Sends the operations in as few calls as [`RedisLink::call_batch`] allows, and waits for at most `timeout`.
     pub fn call_batch(
         &self,
         operations: Vec<Operation>,
@@ -98,7 +99,7 @@ pub async fn within<T>(
 }
 
 async fn expected_marker(
-    link: &impl Link,
+    link: &RedisLink,
     mut must_rewrite: bool,
 ) -> Result<ExpectedMarker, NodeFailure> {
     let keys = FleetKeys::with_prefix(PREFIX);
@@ -134,16 +135,16 @@ pub fn marker(run_id: &str, state: MarkState) -> Marker {
     marker
 }
 
-impl<L> Deref for Admitted<L> {
-    type Target = L;
+impl Deref for Admitted {
+    type Target = RedisLink;
 
-    fn deref(&self) -> &L {
+    fn deref(&self) -> &RedisLink {
         &self.link
     }
 }
 
-impl<L> DerefMut for Admitted<L> {
-    fn deref_mut(&mut self) -> &mut L {
+impl DerefMut for Admitted {
+    fn deref_mut(&mut self) -> &mut RedisLink {
         &mut self.link
     }
 }

@@ -39,8 +39,6 @@ impl SimWorld {
 }
 
 impl World for SimWorld {
-    type Node = RedisNode;
-
     fn node(&self) -> &RedisNode {
         &self.node
     }

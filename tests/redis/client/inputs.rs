@@ -4,8 +4,7 @@ use std::{error::Error, time::Duration};
 
 use quorumlock::{
     AcquireError, ConnectError, ExtendError, LockOptions, Locker, LockerBuilder, OptionsError,
-    fred::types::config::Config,
-    internal::{Node, RedisNode},
+    fred::types::config::Config, internal::RedisNode,
 };
 
 use crate::support::{

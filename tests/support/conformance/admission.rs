@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use quorumlock::{
     Answer, NodeFailure, OwnerId,
-    internal::{
-        ExpectedMarker, FleetKeys, InspectionScope, Link, MarkState, Node, Operation, Server,
-    },
+    internal::{ExpectedMarker, FleetKeys, InspectionScope, MarkState, Operation, Server},
 };
 
 use super::{

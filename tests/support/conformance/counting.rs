@@ -2,7 +2,7 @@
 
 use quorumlock::{
     Answer, FencingToken, NodeFailure, OwnerId,
-    internal::{FleetKeys, InspectionScope, Key, Link, Node, Operation, Outcome},
+    internal::{FleetKeys, InspectionScope, Key, Operation, Outcome},
 };
 
 use super::{

@@ -5,7 +5,7 @@ use std::{future::poll_fn, task::Poll};
 use futures::future::maybe_done;
 use quorumlock::{
     Answer, NodeFailure, OwnerId,
-    internal::{Link, LinkId, Node, Operation, Outcome},
+    internal::{LinkId, Operation, Outcome},
 };
 
 use super::{
@@ -85,7 +85,7 @@ pub async fn request_on_a_dead_link_fails_promptly(world: &impl World) {
 }
 
 #[track_caller]
-fn client_id(link: &Admitted<impl Link>) -> i64 {
+fn client_id(link: &Admitted) -> i64 {
     link.id().client_id.expect("the server tells the client's id")
 }
 

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use quorumlock::{
     Answer, FencingToken, OwnerId,
-    internal::{HandedOver, Key, Link, LinkEvent, Operation, Outcome},
+    internal::{HandedOver, Key, LinkEvent, Operation, Outcome},
 };
 
 use super::{
-    KEY, LONG, LONGER, LinkOf, MARKER, SHORT, SOMEONE, SOON, World, acquire, assert_lives_for,
+    KEY, LONG, LONGER, MARKER, SHORT, SOMEONE, SOON, World, acquire, assert_lives_for,
     assert_taken_for_at_most, connect, eventually, extend, ms, release, send,
 };
 use crate::admit::Admitted;
@@ -16,7 +16,7 @@ use crate::admit::Admitted;
 pub(super) const QUEUE: &str = "test:wait:lock:a";
 
 /// Connects with a client identity, which every waiter has.
-pub(super) async fn client<W: World>(world: &W) -> Admitted<LinkOf<W>> {
+pub(super) async fn client<W: World>(world: &W) -> Admitted {
     connect(world).await.with_identity("me")
 }
 
@@ -51,7 +51,7 @@ fn wait_fenced(owner: OwnerId, number: u32) -> Operation {
 }
 
 /// Receives the next hand-off notification.
-pub(super) async fn next_hand_off(link: &mut Admitted<impl Link>) -> HandedOver {
+pub(super) async fn next_hand_off(link: &mut Admitted) -> HandedOver {
     let event = tokio::time::timeout(SOON, link.next()).await;
     let LinkEvent::HandedOver(lock) = event.expect("timed out waiting for the lock") else {
         panic!("the connection has ended")
@@ -59,7 +59,7 @@ pub(super) async fn next_hand_off(link: &mut Admitted<impl Link>) -> HandedOver 
     lock
 }
 
-async fn assert_no_hand_off(link: &mut Admitted<impl Link>) {
+async fn assert_no_hand_off(link: &mut Admitted) {
     let event = tokio::time::timeout(SHORT, link.next()).await;
     assert!(event.is_err(), "{event:?}");
 }
@@ -70,7 +70,7 @@ pub(super) fn assert_holds(world: &impl World, owner: OwnerId) {
 }
 
 /// Sends the operation and returns whether it was queued.
-pub(super) async fn waits(link: &Admitted<impl Link>, operation: Operation) -> bool {
+pub(super) async fn waits(link: &Admitted, operation: Operation) -> bool {
     matches!(send(link, operation).await, Ok(Answer::Queued { remaining: Some(_) }))
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorumlock::{
     Answer, FencingToken, OwnerId,
-    internal::{Key, Link, Operation, Polling},
+    internal::{Key, Operation, Polling},
 };
 
 use super::{
@@ -62,11 +62,11 @@ fn leave(owner: OwnerId) -> Operation {
     Operation::Release { key: key(), owner }
 }
 
-async fn succeeds(link: &Admitted<impl Link>, operation: Operation) -> bool {
+async fn succeeds(link: &Admitted, operation: Operation) -> bool {
     matches!(send(link, operation).await.unwrap(), Answer::Done | Answer::Counted(_))
 }
 
-async fn token(link: &Admitted<impl Link>, operation: Operation) -> FencingToken {
+async fn token(link: &Admitted, operation: Operation) -> FencingToken {
     let Ok(Answer::Counted(token)) = send(link, operation).await else { panic!("no token") };
     token
 }

@@ -10,8 +10,8 @@ use crate::{
         interface::PolledLock,
         limits::throttle::Kind,
         redis::{
+            link::{RedisNode, StoredLock},
             protocol::{
-                admin::{Admin, StoredLock},
                 raw_keys::is_own_value,
                 readers::{KeyOwner, owners},
                 script::digest,
@@ -275,7 +275,7 @@ impl<'a> Listing<'a> {
 /// [`LEFTOVER_TIMEOUT`] to reply after every holder is determined.
 pub(crate) async fn holders(
     quorum: &Quorum,
-    admins: &[Arc<dyn Admin>],
+    admins: &[Arc<RedisNode>],
     keys: &[[Key; 2]],
 ) -> Result<Vec<Vec<Holder>>, AcquireError> {
     let started = quorum.clock.now();

@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
 
 use super::connection::Connection;
-use crate::{backend::redis::protocol::Link, runtime::FutureSet, types::NodeFailure};
+use crate::{runtime::FutureSet, types::NodeFailure};
 
 /// The limit on concurrent master confirmations. With a limit of one, a reply that arrives just
 /// after a confirmation starts would wait for two round trips.
@@ -57,9 +57,9 @@ impl Confirmations {
     /// Calls `notify` with the result of the next check, or at once if the node needs none.
     ///
     /// At the `deadline`, it instead reports a timeout with the duration `after`.
-    pub(super) fn deliver<L: Link>(
+    pub(super) fn deliver(
         &mut self,
-        connection: &Connection<L>,
+        connection: &Connection,
         deadline: Instant,
         after: Duration,
         notify: impl FnOnce(Result<(), NodeFailure>) + Send + 'static,

@@ -13,17 +13,20 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    backend::redis::protocol::{Link, LinkEvent, LinkId, Node},
+    backend::redis::{
+        link::{RedisLink, RedisNode},
+        protocol::{LinkEvent, LinkId},
+    },
     types::NodeFailure,
 };
 
-pub(super) enum Connection<L> {
+pub(super) enum Connection {
     Connecting {
-        attempt: BoxFuture<'static, Result<L, NodeFailure>>,
+        attempt: BoxFuture<'static, Result<RedisLink, NodeFailure>>,
         outage: Outage,
     },
     Open {
-        link: L,
+        link: RedisLink,
         /// When to send the next probe. Set only while the node is unresponsive.
         probe_again: Option<Instant>,
     },
@@ -36,15 +39,15 @@ pub(super) struct Outage {
     pub(super) is_down: bool,
 }
 
-pub(super) enum Change<L> {
-    Connected(Result<L, NodeFailure>),
+pub(super) enum Change {
+    Connected(Result<RedisLink, NodeFailure>),
     LinkEvent(LinkEvent),
 }
 
-impl<L: Link> Connection<L> {
+impl Connection {
     /// Tries to connect, after a delay.
-    pub(super) fn attempt<N: Node<Link = L>>(
-        node: &Arc<N>,
+    pub(super) fn attempt(
+        node: &Arc<RedisNode>,
         stale: Vec<LinkId>,
         delay: Duration,
         outage: Outage,
@@ -58,7 +61,7 @@ impl<L: Link> Connection<L> {
     }
 
     /// Waits for the attempt to finish, or for an event on the open connection. Cancel safe.
-    pub(super) async fn changed(&mut self) -> Change<L> {
+    pub(super) async fn changed(&mut self) -> Change {
         match self {
             Self::Connecting { attempt, .. } => Change::Connected(attempt.await),
             Self::Open { link, .. } => Change::LinkEvent(link.next().await),
@@ -75,7 +78,7 @@ impl<L: Link> Connection<L> {
     }
 
     /// Returns the open connection, unless the node is unresponsive.
-    pub(super) fn responsive_link(&self) -> Option<&L> {
+    pub(super) fn responsive_link(&self) -> Option<&RedisLink> {
         match self {
             Self::Open { link, probe_again: None } => Some(link),
             Self::Open { .. } | Self::Connecting { .. } => None,

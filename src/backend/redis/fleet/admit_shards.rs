@@ -8,7 +8,7 @@ use super::admit;
 use crate::{
     backend::{
         admit::{AdmitError, FleetAdmission},
-        redis::{link::RedisNode, protocol::Node, safety::admission::Fleet},
+        redis::{link::RedisNode, safety::admission::Fleet},
     },
     runtime::{Clock, RandomSource},
     types::NodeFailure,

@@ -1,12 +1,13 @@
-//! Administrative operations on a server. They have their own connections, so a long scan cannot
-//! delay a renewal.
+//! Administrative operations on a server. They bypass the driver, so they work without admission or a
+//! quorum. They have their own connections, so a long scan cannot delay a renewal.
 //!
 //! The *marker* is the key that records a server's admission to voting. The *mirror* is a hash from
 //! which a server restores evicted keys.
 
-use std::sync::LazyLock;
+use std::{collections::BTreeSet, sync::LazyLock, time::Duration};
 
 use futures::{
+    TryFutureExt, TryStreamExt,
     future::BoxFuture,
     stream::{BoxStream, try_unfold},
 };
@@ -18,7 +19,6 @@ use crate::{
         redis::{
             protocol::{
                 FleetKeys,
-                admin::{Admin, Page, StoredLock},
                 mirror::{MIRROR_PERMISSIONS, mirror_cursor, next_cursor},
                 remaining_ttl,
                 script::assemble,
@@ -37,6 +37,25 @@ static READ_LOCKS: LazyLock<String> =
 static REVOKE: LazyLock<String> = LazyLock::new(|| assemble(include_str!("lua/revoke.lua")));
 const WAKE: &str = include_str!("lua/wake.lua");
 
+/// A lock's key on one node.
+pub(crate) struct StoredLock {
+    /// The value, or its digest if it is long or binary. `None` if the key is not a string.
+    pub(crate) value: Option<String>,
+    pub(crate) remaining: Duration,
+    pub(crate) waiters: Option<usize>,
+}
+
+/// The cursor that starts a scan, and that its last page returns.
+pub(crate) const SCAN_START: &str = "0";
+
+/// One reply to `SCAN`.
+pub(crate) struct Page {
+    /// The rest of each key that starts with the prefix.
+    pub(crate) names: Vec<String>,
+    /// Continues the scan on any connection to the same server process. `None` on the last page.
+    pub(crate) next: Option<String>,
+}
+
 impl RedisNode {
     /// Returns a connection that knows whether keys are mirrored.
     async fn key_connection(&self) -> Result<(Commands, RedisLink), NodeFailure> {
@@ -45,11 +64,18 @@ impl RedisNode {
         Ok((commands, link))
     }
 
+    /// Opens a connection for writes. Fails if they would miss a mirror, which would restore the old
+    /// value, or let the server evict the new one.
     async fn open_shared<'a>(&self, connection: &'a Shared) -> Result<&'a Commands, NodeFailure> {
-        match connection.get_or_open(self.key_connection()).await {
-            Ok((commands, _link)) => Ok(commands),
-            Err(failure) => Err(failure.clone()),
+        let opened = connection.get_or_open(self.key_connection()).await;
+        let (commands, _link) = opened.as_ref().map_err(NodeFailure::clone)?;
+        if self.mirroring.is_denied() {
+            let message = format!(
+                "NOPERM the key has a copy in the mirror; changing it requires {MIRROR_PERMISSIONS}"
+            );
+            return Err(NodeFailure::Rejected { message });
         }
+        Ok(commands)
     }
 }
 
@@ -78,17 +104,20 @@ impl Commands {
     }
 }
 
-impl Admin for RedisNode {
-    fn set_keys(&self, keys: &FleetKeys) {
+impl RedisNode {
+    /// Sets the fleet's keys, for operations that precede the first inspection.
+    pub(crate) fn set_keys(&self, keys: &FleetKeys) {
         self.mirroring.set_keys(keys);
     }
 
-    fn disconnect(&self) {
+    /// Closes the connections that the driver does not own.
+    pub(crate) fn disconnect(&self) {
         self.recent.close();
         self.dialer.disconnect();
     }
 
-    fn read_locks<'a>(
+    /// Reads each pair of a lock's key and its queue's key.
+    pub(crate) fn read_locks<'a>(
         &'a self,
         keys: &'a [[Key; 2]],
     ) -> Pending<'a, Vec<Option<StoredLock>>, NodeFailure> {
@@ -109,7 +138,16 @@ impl Admin for RedisNode {
         })
     }
 
-    fn pages<'a>(
+    /// Returns the rest of each key that starts with `prefix`.
+    pub(crate) fn scan<'a>(&'a self, prefix: &'a Key) -> Pending<'a, Vec<String>, NodeFailure> {
+        let names =
+            self.pages(prefix, SCAN_START.to_owned()).map_ok(|page| page.names).try_concat();
+        // A key can be on several pages.
+        Box::pin(names.map_ok(|names| BTreeSet::from_iter(names).into_iter().collect()))
+    }
+
+    /// Scans for the keys that start with `prefix`, from `cursor` on. Ends after an error.
+    pub(crate) fn pages<'a>(
         &'a self,
         prefix: &'a Key,
         cursor: String,
@@ -128,9 +166,9 @@ impl Admin for RedisNode {
         }))
     }
 
-    /// A server that can evict restores missing keys from a hash, the mirror, so the key is deleted
-    /// there too.
-    fn delete<'a>(
+    /// Deletes a key and its copy in the mirror, unless it differs from the `expected` value or digest.
+    /// Returns whether it was deleted.
+    pub(crate) fn delete<'a>(
         &'a self,
         key: &'a Key,
         expected: Option<&'a str>,
@@ -138,13 +176,6 @@ impl Admin for RedisNode {
         Box::pin(async move {
             let connection = self.recent.get(self.settings.clock.now());
             let commands = self.open_shared(&connection).await?;
-            if self.mirroring.is_denied() {
-                let message = format!(
-                    "NOPERM the mirror would restore the key; deleting it requires {MIRROR_PERMISSIONS}"
-                );
-                return Err(NodeFailure::Rejected { message });
-            }
-
             let deleted = if let Some(mirror) = self.mirroring.key() {
                 let args: Vec<_> = ["delete"].into_iter().chain(expected).collect();
                 commands.on_mirror(&[mirror, key], &args).await?
@@ -157,7 +188,8 @@ impl Admin for RedisNode {
         })
     }
 
-    fn wake<'a>(&'a self, queue: &'a Key) -> BoxFuture<'a, ()> {
+    /// Tries to make the first waiter in `queue` repeat its request.
+    pub(crate) fn wake<'a>(&'a self, queue: &'a Key) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let connection = self.recent.get(self.settings.clock.now());
             // After a failure, the waiter finds the lock free at its next poll.
@@ -167,7 +199,10 @@ impl Admin for RedisNode {
         })
     }
 
-    fn revoke<'a>(
+    /// Replaces the `expected` value of a lock with `revoked`, and keeps its TTL. Returns whether the
+    /// lock now has that value. If the owner of `expected` is a reader, only its entry is replaced, or
+    /// removed if `revoked` is empty.
+    pub(crate) fn revoke<'a>(
         &'a self,
         key: &'a Key,
         expected: &'a str,
@@ -176,20 +211,13 @@ impl Admin for RedisNode {
         Box::pin(async move {
             let connection = self.recent.get(self.settings.clock.now());
             let commands = self.open_shared(&connection).await?;
-            if self.mirroring.is_denied() {
-                let message = format!(
-                    "NOPERM the revoked lock could be evicted; protecting it requires {MIRROR_PERMISSIONS}"
-                );
-                return Err(NodeFailure::Rejected { message });
-            }
-
             let keys: Vec<_> = [key].into_iter().chain(self.mirroring.key()).collect();
             let reply = commands.eval_on(&REVOKE, &keys, &[expected, revoked]).await?;
             Ok(reply.as_integer() == Some(1))
         })
     }
 
-    fn diagnose<'a>(&'a self, keys: &'a FleetKeys) -> BoxFuture<'a, Diagnosis> {
+    pub(crate) fn diagnose<'a>(&'a self, keys: &'a FleetKeys) -> BoxFuture<'a, Diagnosis> {
         Box::pin(async move { self.dialer.complete_diagnosis(self.check(keys).await) })
     }
 }

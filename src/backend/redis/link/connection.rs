@@ -1,4 +1,6 @@
-//! One connection to a server as a [`Link`].
+//! The lock protocol's requests on one connection.
+//!
+//! They run in the order in which they are first polled, and may still run after their future is dropped.
 
 use std::{
     future::poll_fn,
@@ -25,8 +27,8 @@ use super::{
 use crate::{
     backend::redis::{
         protocol::{
-            ExpectedMarker, FleetKeys, Inspection, InspectionScope, Link, LinkEvent, LinkId,
-            Marker, Operation,
+            ExpectedMarker, FleetKeys, Inspection, InspectionScope, LinkEvent, LinkId, Marker,
+            Operation,
             read_keys::{KeyRead, Values},
             script::{digest, lock_script},
         },
@@ -85,6 +87,15 @@ impl RedisLink {
         }
     }
 
+    #[cfg(test)]
+    pub(crate) fn redirected(
+        mut self,
+        to: Arc<dyn crate::backend::redis::wire::Connection>,
+    ) -> Self {
+        self.commands.connection = to;
+        self
+    }
+
     fn encoder(&self) -> Encoder<'_> {
         let channel = self.subscription.is_active().then_some(self.channel.as_str());
         let is_mirrored = self.commands.mirroring.key().is_some();
@@ -105,26 +116,34 @@ impl RedisLink {
         let cause = self.disconnections.poll_recv(context);
         cause.map(|cause| LinkEvent::Closed(cause.unwrap_or_default().to_owned()))
     }
-}
 
-impl Link for RedisLink {
-    fn id(&self) -> &LinkId {
+    /// Returns the connection's ID.
+    #[must_use]
+    pub fn id(&self) -> &LinkId {
         &self.id
     }
 
-    fn has_ended_stale(&self) -> bool {
+    /// Returns whether commands sent on the stale connections can no longer execute.
+    #[must_use]
+    pub fn has_ended_stale(&self) -> bool {
         self.has_ended_stale
     }
 
-    /// Sends one operation and decodes its reply. There is no timeout, because the driver times all
-    /// calls.
+    /// Sends one operation and decodes its reply. `marker_id` is the admission that the request expects.
     ///
-    /// `marker_id` identifies the server's admission to voting that the request expects.
-    fn call(
+    /// The caller must apply a timeout, and poll [`next`](Self::next) to detect a closed connection.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Disconnected`](NodeFailure::Disconnected) if the connection fails, in which case
+    /// the operation may still execute. Returns [`NoScript`](NodeFailure::NoScript),
+    /// [`NotAdmitted`](NodeFailure::NotAdmitted) or [`Rejected`](NodeFailure::Rejected) if the
+    /// server refuses the operation.
+    pub fn call(
         &self,
         operation: &Operation,
         marker_id: &ExpectedMarker,
-    ) -> impl Future<Output = Outcome> + Send + 'static {
+    ) -> impl Future<Output = Outcome> + Send + use<> {
         let call_id = self.next_call_id.fetch_add(1, Ordering::Relaxed);
         let Some(command) = self.encoder().request(call_id, operation, marker_id) else {
             let why = "the operation has no script".to_owned();
@@ -139,15 +158,25 @@ impl Link for RedisLink {
             .right_future()
     }
 
-    fn max_batch(&self) -> usize {
+    /// Returns the maximum batch size.
+    #[must_use]
+    pub fn max_batch(&self) -> usize {
         self.max_batch
     }
 
-    fn call_batch(
+    /// Executes a batch of operations atomically, and returns their outcomes in the same order.
+    ///
+    /// The operations must be [alike](Operation::is_like), on distinct locks, and at most
+    /// [`max_batch`](Self::max_batch).
+    ///
+    /// # Errors
+    ///
+    /// As for [`call`](Self::call). The error applies to the whole batch.
+    pub fn call_batch(
         &self,
         operations: Vec<Operation>,
         marker_id: &ExpectedMarker,
-    ) -> impl Future<Output = Result<Vec<Outcome>, NodeFailure>> + Send + 'static {
+    ) -> impl Future<Output = Result<Vec<Outcome>, NodeFailure>> + Send + use<> {
         let call_id = self.next_call_id.fetch_add(1, Ordering::Relaxed);
         let Some(command) = self.encoder().lock_call(call_id, &operations, marker_id) else {
             let why = "the operations cannot be batched".to_owned();
@@ -160,14 +189,19 @@ impl Link for RedisLink {
             .right_future()
     }
 
-    /// Inspects the server: reads the health, permissions and marker that decide whether it may
-    /// vote. Fails with `Disconnected` if the driver must reconnect to reach the master.
-    fn inspect(
+    /// Reads the health, permissions and marker that decide whether the server may vote. `timeout`
+    /// applies to each command.
+    ///
+    /// # Errors
+    ///
+    /// As for [`call`](Self::call), and [`Timeout`](NodeFailure::Timeout). Also returns
+    /// [`Disconnected`](NodeFailure::Disconnected) if the driver must reconnect to reach the master.
+    pub fn inspect(
         &self,
         keys: &FleetKeys,
         scope: InspectionScope,
         timeout: Duration,
-    ) -> impl Future<Output = Result<Inspection, NodeFailure>> + Send + 'static {
+    ) -> impl Future<Output = Result<Inspection, NodeFailure>> + Send + use<> {
         let channel = format!("{}{}", keys.channels.as_str(), self.channel);
         let subscription = Arc::clone(&self.subscription);
         let commands = self.commands.with_timeout(timeout);
@@ -199,7 +233,9 @@ impl Link for RedisLink {
         })
     }
 
-    fn confirmed(&self) -> Option<BoxFuture<'static, Result<(), NodeFailure>>> {
+    /// Returns a future that confirms that this server is still the master, or `None` if it is
+    /// standalone. Earlier grants count only after confirmation. A failure closes the connection.
+    pub(crate) fn confirmed(&self) -> Option<BoxFuture<'static, Result<(), NodeFailure>>> {
         let confirmation = self.route.confirm()?;
         let disconnector = self.disconnector.clone();
         Some(Box::pin(async move {
@@ -209,29 +245,46 @@ impl Link for RedisLink {
         }))
     }
 
-    fn confirmation_age(&self) -> Option<Duration> {
+    /// Returns the time since the start of the latest successful confirmation of this server in its
+    /// failover epoch, or `None` if a later one has failed.
+    pub(crate) fn confirmation_age(&self) -> Option<Duration> {
         self.route.confirmation_age()
     }
 
-    fn mark(
+    /// Replaces the `observed` marker, and raises the `max` key to at least the new floor, rounded
+    /// up to a full counter step. Returns `false` without writing if the marker has changed.
+    ///
+    /// # Errors
+    ///
+    /// As for [`call`](Self::call), and [`Timeout`](NodeFailure::Timeout), after which the marker
+    /// may still be written.
+    pub fn mark(
         &self,
         keys: &FleetKeys,
         observed: Option<String>,
         marker: Marker,
         timeout: Duration,
-    ) -> impl Future<Output = Result<bool, NodeFailure>> + Send + 'static {
+    ) -> impl Future<Output = Result<bool, NodeFailure>> + Send + use<> {
         self.commands.with_timeout(timeout).mark(keys.clone(), observed, marker)
     }
 
-    fn holder(
+    /// Returns a lock key's value and remaining TTL, or `None` if the key does not exist.
+    /// The TTL is [`Duration::MAX`] if the key never expires.
+    ///
+    /// # Errors
+    ///
+    /// As for [`call`](Self::call).
+    pub fn holder(
         &self,
         key: &Key,
-    ) -> impl Future<Output = Result<Option<(String, Duration)>, NodeFailure>> + Send + 'static
-    {
+    ) -> impl Future<Output = Result<Option<(String, Duration)>, NodeFailure>> + Send + use<> {
         self.commands.clone().holder(key.clone())
     }
 
-    fn read_keys(
+    /// Like [`holder`](Self::holder), for several hundred keys in one request. A key that is not
+    /// a string counts as missing. Unless `with_ttl` is set, the TTLs are meaningless.
+    #[must_use]
+    pub fn read_keys(
         &self,
         keys: Vec<Key>,
         with_ttl: bool,
@@ -239,11 +292,13 @@ impl Link for RedisLink {
         Box::pin(self.commands.clone().read_keys(KeyRead { keys, with_ttl }))
     }
 
-    fn next(&mut self) -> impl Future<Output = LinkEvent> + Send {
+    /// Waits for the next unsolicited event. Cancel safe.
+    pub fn next(&mut self) -> impl Future<Output = LinkEvent> + Send {
         poll_fn(|context| self.poll_event(context))
     }
 
-    fn close(self) -> impl Future<Output = ()> + Send {
+    /// Closes the connection, and waits until its local resources are freed.
+    pub fn close(self) -> impl Future<Output = ()> + Send {
         self.events.close()
     }
 }

@@ -72,7 +72,7 @@ pub(crate) trait Route: Debug + Send + Sync {
     /// standalone server.
     fn confirm(&self) -> Option<Pending<'static, (), NodeFailure>>;
 
-    /// See [`Link::confirmation_age`](crate::backend::redis::protocol::Link::confirmation_age).
+    /// See [`RedisLink::confirmation_age`](super::RedisLink::confirmation_age).
     fn confirmation_age(&self) -> Option<Duration> {
         None
     }

@@ -1,5 +1,7 @@
-//! Implements [`Node`](super::protocol::Node), [`Link`](super::protocol::Link) and the administrative
-//! operations as commands on a [wire](super::wire).
+//! Runs the lock protocol and the administrative operations as commands on a [wire](super::wire).
+//!
+//! A [`RedisNode`] opens successive [`RedisLink`]s. Each link is exactly one connection, so state from
+//! before and after a reconnection cannot be confused.
 //!
 //! Real and simulated servers differ only in their [`Dialer`], so the simulation runs all of this code.
 
@@ -21,6 +23,7 @@ mod diagnosis;
 mod admin;
 
 pub(crate) use self::{
+    admin::{Page, SCAN_START, StoredLock},
     commands::Commands,
     dialer::{Dialed, Dialer, Disconnector, Route},
     node::NodeSettings,

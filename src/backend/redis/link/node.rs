@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     backend::redis::{
-        protocol::{LinkId, Node, mirror::Mirroring},
+        protocol::{LinkId, mirror::Mirroring},
         wire::{
             Event, Events,
             failure::{CLOSED, unreachable},
@@ -57,6 +57,12 @@ impl RedisNode {
         }
     }
 
+    /// Returns the node's name.
+    #[must_use]
+    pub fn name(&self) -> &NodeName {
+        &self.settings.name
+    }
+
     /// The node's name, followed by its database number unless that is 0.
     #[cfg(feature = "cli")]
     pub(crate) fn location(&self) -> String {
@@ -64,6 +70,24 @@ impl RedisNode {
             0 => self.name().to_string(),
             database => format!("{}/{database}", self.name()),
         }
+    }
+
+    /// Connects within the node's timeout, and tries to kill the `stale` connections to the same server
+    /// process. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`NodeFailure::Unreachable`] if a retry may succeed, and [`NodeFailure::Unfit`]
+    /// otherwise.
+    pub async fn connect(&self, stale: &[LinkId]) -> Result<RedisLink, NodeFailure> {
+        let limit = self.settings.connect_timeout;
+        let Ok(connected) = timeout(limit, Box::pin(self.connect_and_set_up(stale))).await else {
+            return Err(self.dialer.timed_out(limit));
+        };
+        connected.map_err(|failure| match self.mirroring.fleet_keys() {
+            Some(keys) => self.dialer.with_advice(failure, keys),
+            None => failure,
+        })
     }
 
     /// Connects to the master, and verifies that it is the expected server.
@@ -116,24 +140,5 @@ async fn closed(events: &mut dyn Events) {
 impl fmt::Debug for RedisNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RedisNode").field("name", self.name()).finish_non_exhaustive()
-    }
-}
-
-impl Node for RedisNode {
-    type Link = RedisLink;
-
-    fn name(&self) -> &NodeName {
-        &self.settings.name
-    }
-
-    async fn connect(&self, stale: &[LinkId]) -> Result<RedisLink, NodeFailure> {
-        let limit = self.settings.connect_timeout;
-        let Ok(connected) = timeout(limit, Box::pin(self.connect_and_set_up(stale))).await else {
-            return Err(self.dialer.timed_out(limit));
-        };
-        connected.map_err(|failure| match self.mirroring.fleet_keys() {
-            Some(keys) => self.dialer.with_advice(failure, keys),
-            None => failure,
-        })
     }
 }

@@ -9,7 +9,7 @@ use proptest::{
 };
 use quorumlock::{
     AcquireError, Answer, NodeFailure, NodeState, OwnerId,
-    internal::{Key, Node, Operation, Outcome, RedisLink, RedisNode},
+    internal::{Key, Operation, Outcome, RedisNode},
 };
 use tokio::{runtime::Builder, time::sleep};
 
@@ -70,7 +70,7 @@ fn any_before() -> impl Strategy<Value = Before> {
 
 struct Side {
     server: Server,
-    link: Admitted<RedisLink>,
+    link: Admitted,
 }
 
 impl Side {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use quorumlock::{
     Answer, Locker, OwnerId,
-    internal::{Key, Link, Node, Operation, RedisNode},
+    internal::{Key, Operation, RedisNode},
 };
 use tokio::{task::JoinSet, time::Instant};
 

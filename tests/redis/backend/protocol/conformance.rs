@@ -24,8 +24,6 @@ impl RealWorld {
 }
 
 impl World for RealWorld {
-    type Node = RedisNode;
-
     fn node(&self) -> &RedisNode {
         &self.node
     }

@@ -18,7 +18,7 @@ use proptest::{
 };
 use quorumlock::{
     Answer, FencingToken, NodeFailure, OwnerId,
-    internal::{Key, Node, Operation, Outcome, Polling},
+    internal::{Key, Operation, Outcome, Polling},
 };
 use tokio::{
     runtime::{Builder, Runtime},
@@ -143,7 +143,7 @@ fn any_step() -> impl Strategy<Value = Step> {
 struct Side<W: World> {
     // Must be dropped first, because its destructor expects the link to be open.
     world: W,
-    link: Admitted<<W::Node as Node>::Link>,
+    link: Admitted,
     runtime: Arc<Runtime>,
 }
 

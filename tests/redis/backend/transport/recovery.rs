@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorumlock::{
     Locker, NodeFailure,
-    internal::{FleetKeys, Inspection, InspectionScope, Link, Node, RedisLink, RedisNode},
+    internal::{FleetKeys, Inspection, InspectionScope, RedisLink, RedisNode},
 };
 
 use crate::support::{

@@ -2,7 +2,7 @@
 
 use quorumlock::{
     NodeFailure, OwnerId,
-    internal::{Key, Node, Operation, RedisNode},
+    internal::{Key, Operation, RedisNode},
 };
 
 use crate::support::{Proxy, Server, admit::Admitted, eventually, timing::LIMIT};

@@ -4,7 +4,7 @@
 
 use quorumlock::{
     Answer, FencingToken, OwnerId,
-    internal::{Key, Node, Operation, Polling},
+    internal::{Key, Operation, Polling},
     sim::{LinkFaults, SimCluster},
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng};

@@ -6,7 +6,7 @@
 
 use quorumlock::{
     FencingToken, OwnerId,
-    internal::{ExpectedMarker, FleetKeys, Key, Link, Node, Operation, Polling, RedisLink},
+    internal::{ExpectedMarker, FleetKeys, Key, Operation, Polling},
     sim::{LinkFaults, SimCluster},
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -92,7 +92,7 @@ impl Owner {
     }
 }
 
-async fn connect(cluster: &SimCluster) -> Admitted<RedisLink> {
+async fn connect(cluster: &SimCluster) -> Admitted {
     let client = cluster.client();
     client.set_link(0, LinkFaults::latency(0, 0));
     let link = client.nodes(LIMIT)[0].connect(&[]).await.unwrap();

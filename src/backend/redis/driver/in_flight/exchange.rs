@@ -10,7 +10,8 @@ use super::Received;
 use crate::{
     backend::redis::{
         driver::batch::{Queued, take_call},
-        protocol::{ExpectedMarker, Link},
+        link::RedisLink,
+        protocol::ExpectedMarker,
         safety::{AdmittedId, Reply, Sent},
     },
     runtime::FutureSet,
@@ -27,9 +28,9 @@ pub(super) struct BatchReplies {
 /// Adds a future to `answers` that sends one operation when it is first polled.
 ///
 /// `none` is the placeholder marker ID for use while the node is not admitted.
-pub(super) fn call<L: Link>(
+pub(super) fn call(
     answers: &mut FutureSet<Received>,
-    link: &L,
+    link: &RedisLink,
     Queued { id, cleared }: Queued,
     marker_id: Option<&AdmittedId>,
     none: &ExpectedMarker,
@@ -41,9 +42,9 @@ pub(super) fn call<L: Link>(
 }
 
 /// Like [`call`], for a batch, which can take several commands.
-pub(super) fn call_batch<L: Link>(
+pub(super) fn call_batch(
     answers: &mut FutureSet<Received>,
-    link: &L,
+    link: &RedisLink,
     batch: Vec<Queued>,
     marker_id: &AdmittedId,
 ) {

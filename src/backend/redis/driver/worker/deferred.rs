@@ -4,11 +4,11 @@ use tokio::time::Instant;
 
 use super::Worker;
 use crate::{
-    backend::redis::{driver::in_flight::LockRequest, protocol::Node},
+    backend::redis::driver::in_flight::LockRequest,
     types::{NodeFailure, OwnerId},
 };
 
-impl<N: Node> Worker<N> {
+impl Worker {
     pub(super) fn defer(&mut self, request: LockRequest, cause: &str) {
         tracing::debug!(node = %self.node.name(), lock = request.key(), cause, "request deferred");
         self.deferred.push(request);

@@ -1,18 +1,15 @@
 //! Reports the releases of a worker that is dropped with its runtime.
 
 use super::Worker;
-use crate::backend::redis::{
-    driver::{Message, Release},
-    protocol::Node,
-};
+use crate::backend::redis::driver::{Message, Release};
 
 /// Borrows the worker for as long as its event loop runs.
-pub(super) struct Interruptible<'a, N: Node> {
-    pub(super) worker: &'a mut Worker<N>,
+pub(super) struct Interruptible<'a> {
+    pub(super) worker: &'a mut Worker,
     pub(super) has_finished: bool,
 }
 
-impl<N: Node> Drop for Interruptible<'_, N> {
+impl Drop for Interruptible<'_> {
     fn drop(&mut self) {
         if self.has_finished {
             return;

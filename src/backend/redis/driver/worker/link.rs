@@ -22,14 +22,15 @@ use crate::{
             pause::Pause,
             release_window::ReleaseWindow,
         },
-        protocol::{Link, LinkEvent, Node},
+        link::RedisLink,
+        protocol::LinkEvent,
     },
     runtime::due_after,
     types::NodeFailure,
 };
 
-impl<N: Node> Worker<N> {
-    pub(super) fn connection_changed(&mut self, change: Change<N::Link>) {
+impl Worker {
+    pub(super) fn connection_changed(&mut self, change: Change) {
         match change {
             Change::Connected(Ok(link)) => self.connected(link),
             Change::Connected(Err(failure)) => self.connect_failed(failure),
@@ -48,7 +49,7 @@ impl<N: Node> Worker<N> {
         self.not_connected(cause);
     }
 
-    pub(super) fn connected(&mut self, link: N::Link) {
+    pub(super) fn connected(&mut self, link: RedisLink) {
         debug_assert!(self.calls.is_empty(), "a call has outlived its connection");
         tracing::debug!(node = %self.node.name(), failures = self.failures, "connected");
 
@@ -150,7 +151,7 @@ impl<N: Node> Worker<N> {
     }
 
     /// Stops using the open connection, and returns it.
-    fn disconnect(&mut self, cause: &str) -> Option<Connection<N::Link>> {
+    fn disconnect(&mut self, cause: &str) -> Option<Connection> {
         let Connection::Open { link, .. } = &self.connection else { return None };
         tracing::debug!(node = %self.node.name(), cause, "connection lost");
 
@@ -163,7 +164,7 @@ impl<N: Node> Worker<N> {
     }
 
     /// Starts the next connection attempt, and returns the connection or attempt that it replaces.
-    pub(super) fn not_connected(&mut self, cause: NodeFailure) -> Connection<N::Link> {
+    pub(super) fn not_connected(&mut self, cause: NodeFailure) -> Connection {
         self.admission.disconnected();
         self.failures = self.failures.saturating_add(1);
 

@@ -9,14 +9,14 @@ use crate::{
             connection::Connection,
             in_flight::{Call, LockRequest},
         },
-        protocol::{HandedOver, Link, Node, Operation},
+        protocol::{HandedOver, Operation},
         safety::{Cleared, Reply},
     },
     runtime::due_after,
     types::{Answer, NodeFailure, Outcome, OwnerId},
 };
 
-impl<N: Node> Worker<N> {
+impl Worker {
     /// Updates the node's state from the outcome, and then repeats or finishes the request.
     pub(super) fn request_completed(&mut self, mut request: Box<LockRequest>, reply: Reply) {
         let outcome = reply.outcome();

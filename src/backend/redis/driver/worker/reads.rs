@@ -6,15 +6,12 @@ use tokio::time::Instant;
 
 use super::Worker;
 use crate::{
-    backend::redis::{
-        driver::reads::{MIN_BATCH, Read, await_reply},
-        protocol::{Link, Node},
-    },
+    backend::redis::driver::reads::{MIN_BATCH, Read, await_reply},
     runtime::due_after,
     types::NodeFailure,
 };
 
-impl<N: Node> Worker<N> {
+impl Worker {
     /// Sends the queued reads.
     pub(super) fn send_queued_reads(&mut self) {
         // A read from an unresponsive node would only delay the caller.

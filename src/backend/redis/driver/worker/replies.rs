@@ -6,13 +6,12 @@ use super::{REPLY_TIMEOUT, Worker};
 use crate::{
     backend::redis::{
         driver::in_flight::{Call, CallEnd, LockRequest},
-        protocol::Node,
         safety::Reply,
     },
     types::{ErrorCode, NodeFailure},
 };
 
-impl<N: Node> Worker<N> {
+impl Worker {
     /// Handles a reply, and the others of its batch.
     pub(super) fn received(&mut self, call: Call, end: CallEnd) {
         let mut next = Some((call, end));

@@ -4,7 +4,7 @@ use tokio::time::Instant;
 
 use super::Worker;
 use crate::backend::{
-    redis::{driver::connection::Connection, protocol::Node},
+    redis::driver::connection::Connection,
     status::{Cause, NodeState},
 };
 
@@ -23,7 +23,7 @@ impl Readiness {
     }
 }
 
-impl<N: Node> Worker<N> {
+impl Worker {
     /// Whether the node is expected to be available shortly: the first reconnection attempt, or a
     /// new connection's first inspection, is in progress.
     pub(super) fn is_opening(&self) -> bool {

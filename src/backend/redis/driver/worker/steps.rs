@@ -2,15 +2,12 @@
 
 use super::{REPLY_TIMEOUT, Worker};
 use crate::{
-    backend::redis::{
-        driver::{admission::Step, connection::Connection, pause::Pause},
-        protocol::Node,
-    },
+    backend::redis::driver::{admission::Step, connection::Connection, pause::Pause},
     runtime::FutureSet,
     types::NodeFailure,
 };
 
-impl<N: Node> Worker<N> {
+impl Worker {
     /// Inspects the node if it is connected.
     pub(super) fn inspect(&mut self) {
         self.writability.inspecting();

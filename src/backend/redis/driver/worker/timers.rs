@@ -3,7 +3,6 @@
 use tokio::time::Instant;
 
 use super::Worker;
-use crate::backend::redis::protocol::Node;
 
 /// A timer event.
 #[derive(Clone, Copy)]
@@ -19,7 +18,7 @@ pub(super) enum Due {
     End,
 }
 
-impl<N: Node> Worker<N> {
+impl Worker {
     /// Returns the earliest timer event and its time.
     pub(super) fn next_due(&self) -> Option<(Instant, Due)> {
         // The pause is a backoff that delays release retries and inspections on a failing node. It is skipped

@@ -10,10 +10,10 @@ use crate::{
     backend::{
         interface::RecordKind,
         redis::{
-            link::RedisNode,
+            link::{RedisLink, RedisNode},
             protocol::{
-                ExpectedMarker, FleetKeys, Inspection, InspectionScope, Link, Marker, Node,
-                Operation, admin::Admin, raw_keys::is_own_value,
+                ExpectedMarker, FleetKeys, Inspection, InspectionScope, Marker, Operation,
+                raw_keys::is_own_value,
             },
             safety::admission::refusal::check_server,
         },
@@ -32,10 +32,10 @@ pub(crate) struct Entry {
     pub(crate) remaining: Duration,
 }
 
-pub(crate) struct Server<'a, N: Node = RedisNode> {
-    pub(crate) node: &'a N,
+pub(crate) struct Server<'a> {
+    pub(crate) node: &'a RedisNode,
     keys: &'a FleetKeys,
-    link: N::Link,
+    link: RedisLink,
 }
 
 /// A request that failed, or a server that is unusable.
@@ -50,12 +50,15 @@ impl From<Failed> for ResetError {
     }
 }
 
-pub(crate) fn failed(node: &impl Node, cause: impl Display) -> Failed {
+pub(crate) fn failed(node: &RedisNode, cause: impl Display) -> Failed {
     Failed { node: node.name().clone(), cause: cause.to_string() }
 }
 
-impl<'a, N: Node + Admin> Server<'a, N> {
-    pub(crate) async fn connect(node: &'a N, keys: &'a FleetKeys) -> Result<Self, NodeFailure> {
+impl<'a> Server<'a> {
+    pub(crate) async fn connect(
+        node: &'a RedisNode,
+        keys: &'a FleetKeys,
+    ) -> Result<Self, NodeFailure> {
         Ok(Self { node, keys, link: node.connect(&[]).await? })
     }
 

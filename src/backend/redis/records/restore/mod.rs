@@ -36,11 +36,8 @@ use crate::{
         redis::{
             admission::AdmissionRecord,
             driver::{NodeDriver, ReplyTo},
-            protocol::{
-                Marker, Operation,
-                admin::{Admin, Page, SCAN_START},
-                script::digest,
-            },
+            link::{Page, RedisNode, SCAN_START},
+            protocol::{Marker, Operation, script::digest},
             quorum::Quorum,
         },
         status::NodeEvents,
@@ -89,7 +86,7 @@ pub(crate) struct Restorer {
     /// Weak, so that this task does not keep the client running.
     locks: Weak<dyn ResourceLocks>,
     quorum: Arc<Quorum>,
-    admins: Vec<Arc<dyn Admin>>,
+    admins: Vec<Arc<RedisNode>>,
     params: LockParams,
     concurrency: usize,
     has_warned: AtomicBool,
@@ -99,7 +96,7 @@ impl Restorer {
     pub(crate) fn new(
         locks: Weak<dyn ResourceLocks>,
         quorum: Arc<Quorum>,
-        admins: Vec<Arc<dyn Admin>>,
+        admins: Vec<Arc<RedisNode>>,
         defaults: LockParams,
         max_in_flight: usize,
     ) -> Self {

@@ -18,7 +18,6 @@ use tokio::{
 use tracing::{Instrument, Span};
 
 use super::{
-    backoff::Backoff,
     cluster::{ClusterIds, Reply},
     dispatcher::Dispatcher,
     member::{DENIED, Member, none_if},
@@ -26,10 +25,11 @@ use super::{
 };
 use crate::{
     backend::{
+        leased::retries::Retries,
         limits::{capacity, throttle::Share},
         telemetry::outage_log::OutageLog,
     },
-    runtime::{Spawner, due_after, watch},
+    runtime::{Environment, due_after, watch},
     types::{
         Answer, NodeFailure, NodeName, NodeOutcome, NodeReport, NodeReports, explanation::Cause,
     },
@@ -65,7 +65,7 @@ impl Class {
         matches!(self, Self::Renew | Self::Wait)
     }
 
-    /// Whether retries wait for the client's [`Backoff`]. A holder's cannot, because its lock expires.
+    /// Whether retries wait for their turn in an outage. A holder's cannot, because its lock expires.
     pub(super) const fn backs_off(self) -> bool {
         !matches!(self, Self::Record | Self::Renew)
     }
@@ -86,7 +86,7 @@ pub(super) struct Members {
     pub(super) cluster_ids: Arc<ClusterIds>,
     /// The index of the member that replied last, which is tried first.
     pub(super) preferred: AtomicUsize,
-    pub(super) backoff: Backoff,
+    pub(super) retries: Retries,
     pub(super) outage_log: OutageLog,
     /// Whether the latest write was denied, so that the monitors must check the permission to write.
     pub(super) was_denied: AtomicBool,
@@ -133,16 +133,16 @@ impl Members {
     pub(super) fn new(
         all: Vec<Arc<Member>>,
         cluster_ids: Arc<ClusterIds>,
-        spawner: &Spawner,
+        environment: &Environment,
     ) -> Self {
         Self {
-            backoff: Backoff::new(all.len()),
+            retries: Retries::new(environment.clock, environment.random.clone()),
             outage_log: OutageLog::default(),
             all,
             cluster_ids,
             preferred: AtomicUsize::new(0),
             was_denied: AtomicBool::new(false),
-            dispatcher: Dispatcher::start(spawner),
+            dispatcher: Dispatcher::start(&environment.spawner),
             are_grants_paused: watch::Sender::new(false),
             grants: Semaphore::new(Class::Grant.capacity()),
             acquires: Semaphore::new(Class::Acquire.capacity()),

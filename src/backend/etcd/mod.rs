@@ -22,7 +22,6 @@ pub(crate) mod endpoint;
 mod cluster;
 mod member;
 mod timing;
-mod backoff;
 mod members;
 mod rounds;
 mod comparison;

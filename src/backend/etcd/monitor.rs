@@ -21,7 +21,6 @@ use etcd_client::{Client, Error, Txn};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    backoff::{GROWTH, pause},
     cluster::{Conflict, Reply},
     comparison::compare_twins,
     member::{DENIED, Member},
@@ -31,7 +30,7 @@ use super::{
 };
 use crate::{
     backend::{
-        leased::health::state_without_reply,
+        leased::{health::state_without_reply, outage::pause},
         status::{Cause, NodeState, StatusReceiver},
         status_sender::StatusSender,
     },
@@ -90,7 +89,11 @@ impl Monitor {
             let probed = self.inspect(&key, &empty_write, &members, may_write).await;
             let conflict = self.member.cluster_ids.conflict();
             self.publish(probed, conflict.as_ref(), &members);
-            self.wait_for_next_probe(sent, conflict.as_ref(), &members).await;
+            let interval = self.probe_interval(sent);
+            if !matches!(self.published, NodeState::Voting | NodeState::Refused { .. }) {
+                self.member.reconnect_if_unresponsive(sent);
+            }
+            self.publish_conflicts_for(interval, conflict.as_ref(), &members).await;
         }
     }
 
@@ -149,38 +152,37 @@ impl Monitor {
 
         // Failing calls may succeed in the new state, so they can stop backing off.
         if is_serving && state != self.published {
-            members.backoff.recover();
+            members.retries.recover();
         }
         self.published = state;
     }
 
-    /// Waits until the next probe is due. The previous one started at `sent`.
+    /// Returns the time until the next probe. The previous one started at `sent`.
+    fn probe_interval(&mut self, sent: Instant) -> Duration {
+        if self.published == NodeState::Voting {
+            self.failing_since = None;
+            return IDLE_INTERVAL;
+        }
+
+        let since = *self.failing_since.get_or_insert(sent);
+        // Each login costs the server a bcrypt hash, so a refused client has the longest interval at once.
+        let is_refused = matches!(self.published, NodeState::Refused { .. });
+        let failing_for = if is_refused { Duration::MAX } else { since.elapsed() };
+        pause(failing_for, RandomSource::System.percent())
+    }
+
+    /// Waits for `interval`, and publishes a change of `conflict`, which is set if the members are known
+    /// to belong to different clusters.
     ///
-    /// `conflict` is set if the members were then known to belong to different clusters. The wait
-    /// ends early if that changes, or if a request to this member fails while it is healthy. It
-    /// always lasts for at least `MIN_INTERVAL`.
-    async fn wait_for_next_probe(
+    /// The wait ends early on such a change, or if a request to this member fails while it is healthy.
+    /// It always lasts for at least `MIN_INTERVAL`.
+    async fn publish_conflicts_for(
         &mut self,
-        sent: Instant,
+        interval: Duration,
         conflict: Option<&Conflict>,
         members: &Members,
     ) {
         let is_healthy = self.published == NodeState::Voting;
-        let interval = if is_healthy {
-            self.failing_since = None;
-            IDLE_INTERVAL
-        } else {
-            let since = *self.failing_since.get_or_insert(sent);
-            // Each login costs the server a bcrypt hash, so a refused client goes straight to
-            // the longest interval, which other failures reach after `GROWTH`.
-            if matches!(self.published, NodeState::Refused { .. }) {
-                retry_interval(members, GROWTH)
-            } else {
-                self.member.reconnect_if_unresponsive(sent);
-                retry_interval(members, since.elapsed())
-            }
-        };
-
         tokio::select! {
             () = sleep(interval.saturating_sub(MIN_INTERVAL)) => {}
             () = self.member.suspected.notified(), if is_healthy => {}
@@ -239,8 +241,4 @@ impl Monitor {
             Some(Err(cause)) => NodeState::Unreachable { cause },
         }
     }
-}
-
-fn retry_interval(members: &Members, failing_for: Duration) -> Duration {
-    pause(failing_for, members.all.len(), RandomSource::System.percent())
 }

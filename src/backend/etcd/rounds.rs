@@ -2,7 +2,8 @@
 //!
 //! 1. A round tries each member once. If a member has not replied within the [hedge delay](Members::hedge_delay),
 //!    the round also tries the next one.
-//! 2. Between rounds, the request waits for its turn in the client's [backoff](super::backoff).
+//! 2. Between rounds, the request waits for its [turn](crate::backend::leased::outage). The pauses end once a
+//!    repeated request succeeds or a member recovers. A read proves nothing, because a full cluster still serves those.
 //! 3. The reply to any earlier copy is accepted throughout. Unless the request is a renewal, that lasts for at least
 //!    [`RETRY_TIMEOUT`] from the first copy.
 //!
@@ -29,7 +30,10 @@ use super::{
     timing::{POLL_INTERVAL, RETRY_TIMEOUT},
 };
 use crate::{
-    backend::limits::{capacity::Permit, throttle::Share},
+    backend::{
+        leased::outage::RetryKind,
+        limits::{capacity::Permit, throttle::Share},
+    },
     runtime::due_after,
     types::{NodeFailure, NodeOutcome, NodeReports},
 };
@@ -78,8 +82,6 @@ impl Members {
         let last_reply = end.max(due_after(RETRY_TIMEOUT));
         // Rounds start at least `POLL_INTERVAL` apart, even if every member fails at once.
         let mut next_round = due_after(POLL_INTERVAL);
-        // Set when the first round fails. The backoff gives newer failures their turn first.
-        let mut failing_since = None;
         // The failures of the current round, and the copies in flight from all rounds.
         let mut failed = failures(Vec::new());
         let mut in_flight = FuturesUnordered::new();
@@ -131,8 +133,10 @@ impl Members {
                 // The backoff paces the retries, and the callers behind this one need the error.
                 *share = None;
             }
-            let since = failing_since.get_or_insert(sent);
-            let pause = self.pause(class, next_round, end, since);
+            if class.backs_off() {
+                self.retries.record_failure();
+            }
+            let pause = self.pause(class, next_round, end);
             let next =
                 self.between_rounds(class, &mut slot, &mut in_flight, end, last_reply, pause);
             match next.await {
@@ -206,25 +210,20 @@ impl Members {
         self.prefer(index);
         // A success after the first round shows that the cluster has recovered.
         if copy_number >= self.all.len() {
-            self.backoff.recover();
+            self.retries.recover();
             self.outage_log.end();
         }
         Ok(Response { value, node: member.name.clone(), is_repeated: latest_copy > 0 })
     }
 
     /// Waits until the next round may start. Returns `false` if the time is up first.
-    async fn pause(
-        &self,
-        class: Class,
-        earliest: Instant,
-        end: Instant,
-        since: &mut Instant,
-    ) -> bool {
+    async fn pause(&self, class: Class, earliest: Instant, end: Instant) -> bool {
         if Instant::now() >= end {
             return false;
         }
         sleep_until(earliest).await;
-        !class.backs_off() || timeout_at(end, self.backoff.turn(since)).await.is_ok()
+        let left = end.duration_since(Instant::now());
+        !class.backs_off() || self.retries.turn(RetryKind::Round, left).await
     }
 
     /// Waits after a failed round, and returns what follows: another round, the late result of a

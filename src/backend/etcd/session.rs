@@ -74,7 +74,7 @@ impl Session {
         let cluster_ids = Arc::new(ClusterIds::default());
         let member = |endpoint| Member::new(endpoint, connect_timeout, Arc::clone(&cluster_ids));
         let members = endpoints.into_iter().map(member).map(Arc::new).collect();
-        let members = Arc::new(Members::new(members, cluster_ids, spawner));
+        let members = Arc::new(Members::new(members, cluster_ids, environment));
         let probe_key = keys.directory(RecordKind::Lock);
         let leases = Arc::new(LeasePool::new(Arc::clone(&members), probe_key.clone(), *clock));
 
@@ -135,7 +135,7 @@ impl Session {
             // Holders must see the loss before their keys are deleted.
             self.renewals.shut_down();
             self.attempts.close();
-            self.members.backoff.disable();
+            self.members.retries.disable();
             self.members.dispatcher.submit(Arc::clone(self).drain());
         });
 

@@ -6,8 +6,7 @@ use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 
 pub(crate) use super::session::Settings;
 use super::{
-    admin::Waiters, calls::Class, erased::ErasedStore, held::HeldLock, holder, outage::RetryKind,
-    session::Session,
+    admin::Waiters, calls::Class, erased::ErasedStore, held::HeldLock, holder, session::Session,
 };
 use crate::{
     backend::{
@@ -15,7 +14,7 @@ use crate::{
             Administration, Change, Grant, HoldersByName, INSPECT_ONLY, JobRecords, Locks,
             Occupancy, Pending, PolledLock, READ_ONLY, RecordKind, States, Unanswered,
         },
-        leased::health::wait_for_member,
+        leased::{health::wait_for_member, outage::RetryKind},
         limits::headroom::Headroom,
         status::StatusReceiver,
         telemetry::outage_log::OutageLog,

@@ -26,12 +26,11 @@ use tokio_util::{
 use super::{
     calls::{CALL_TIMEOUT, Calls, Class},
     claim::Claim,
-    outage::RetryKind,
-    retries::Streak,
 };
 use crate::{
     backend::{
         abandoned::Abandoned,
+        leased::{outage::RetryKind, retries::Streak},
         store::{Entry, lock_name},
         telemetry::exit_log::ExitLog,
     },

@@ -22,8 +22,6 @@
 //! Mutual exclusion depends only on the lock's key. The queue only decides who tries first.
 
 pub(crate) mod erased;
-mod outage;
-mod retries;
 mod shares;
 mod backlog;
 mod slots;

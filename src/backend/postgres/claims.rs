@@ -21,7 +21,11 @@ use super::{
     sql::Bytea,
 };
 use crate::{
-    backend::{abandoned::Abandoned, telemetry::exit_log::ExitLog},
+    backend::{
+        abandoned::Abandoned,
+        leased::outage::{Evidence, RetryKind},
+        telemetry::exit_log::ExitLog,
+    },
     runtime::{Backoff, Mutex, MutexGuard, RandomSource},
     types::{NodeFailure, OwnerId, TicketId},
 };
@@ -171,13 +175,14 @@ impl Claims {
     async fn wait_before_retry(&self, earlier_retries: u32, urgency: Urgency) {
         // Early in an outage, the first retry skips the backoff, so that it stays ahead of a retried
         // acquisition of the same lock.
-        if earlier_retries == 0 && self.pool.pause.is_brief() {
+        if earlier_retries == 0 && self.pool.retries.is_brief() {
             return;
         }
 
         sleep(RELEASE_BACKOFF.random_delay(earlier_retries, &RandomSource::System)).await;
         if urgency == Urgency::Background {
-            self.pool.pause.before_retry().await;
+            self.pool.retries.record_failure();
+            self.pool.retries.turn(RetryKind::Release, Duration::MAX).await;
         }
     }
 
@@ -188,7 +193,7 @@ impl Claims {
         }
         // The release of an expired lease writes nothing, so it proves no recovery of writes.
         if failures > 0 && self.pool.doubted.lock().is_none() {
-            self.pool.pause.end();
+            self.pool.retries.record(Evidence::Stored);
         }
 
         self.by_owner().remove(&owner);

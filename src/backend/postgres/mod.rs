@@ -18,7 +18,6 @@ mod connection;
 mod negotiation;
 pub(crate) mod connector;
 mod abandoned;
-mod pause;
 mod pool;
 mod replication;
 pub(crate) mod schema;

@@ -38,19 +38,21 @@ use super::{
     abandoned::{Label, Terminations},
     connection::{Rows, text},
     connector::Connector,
-    pause::Pause,
     sql::Bytea,
 };
 use crate::{
     backend::{
-        leased::health::{failed_attempt, unavailable},
+        leased::{
+            health::{failed_attempt, unavailable},
+            retries::Retries,
+        },
         limits::{
             capacity::{Class, InFlight, Permit},
             headroom::Headroom,
             throttle::Share,
         },
     },
-    runtime::{Clock, Moment, Mutex},
+    runtime::{Clock, Moment, Mutex, RandomSource},
     types::{
         AcquireError, Answer, LockParams, NodeFailure, NodeName, NodeReport, NodeReports, Outcome,
     },
@@ -187,7 +189,7 @@ pub(super) struct Pool {
     pub(super) suspected: Arc<Notify>,
     /// The lock of the latest failed acquisition, until a scratch write succeeds.
     pub(super) doubted: Mutex<Option<Bytea>>,
-    pub(super) pause: Pause,
+    pub(super) retries: Retries,
     pub(super) terminations: Arc<Terminations>,
     reserved: Queue,
     general: [Queue; 3],
@@ -224,7 +226,7 @@ impl Pool {
             in_flight: Arc::default(),
             suspected,
             doubted: Mutex::default(),
-            pause: Pause::new(),
+            retries: Retries::new(clock, RandomSource::System),
             terminations,
             reserved,
             general,

@@ -1,6 +1,6 @@
 //! Decides when a client may repeat a failed operation.
 //!
-//! Each operation pauses for a fifth of the time for which it has been failing. While the store as a
+//! Each operation pauses for a fifth of the time for which it has been failing. While the backend as a
 //! whole is failing, each [`RetryKind`] also admits only one operation per pause, so the load does not
 //! depend on the number of callers. Errors of one key therefore do not hold up other keys.
 
@@ -16,15 +16,18 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 
 /// The kinds of repeated operation. They take turns separately, so that none can starve another.
 #[derive(Clone, Copy)]
-pub(super) enum RetryKind {
+pub(crate) enum RetryKind {
     Attempt,
     Release,
     Probe,
+    /// Any request that every member of a cluster has failed.
+    #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "only etcd has members"))]
+    Round,
 }
 
-/// The evidence of one call about the store's health.
+/// The evidence of one call about the server's health.
 #[derive(Clone, Copy)]
-pub(super) enum Evidence {
+pub(crate) enum Evidence {
     Stored,
     /// An acquisition has succeeded. Unlike a renewal or a scratch write, it disproves a `Retry-After`.
     Granted,
@@ -38,7 +41,7 @@ pub(super) enum Evidence {
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Outage {
-    /// When the calls began to fail. `None` while the store is healthy.
+    /// When the calls began to fail. `None` while the server is healthy.
     since: Option<Moment>,
     /// Whether a `put` has failed since the latest one succeeded. Reads then prove no recovery.
     pub(super) has_failed_put: bool,
@@ -46,9 +49,22 @@ pub(super) struct Outage {
     next_attempt: Moment,
     next_release: Moment,
     next_probe: Moment,
+    next_round: Moment,
+    /// Set by a shutdown, whose requests never wait.
+    is_ignored: bool,
 }
 
 impl Outage {
+    #[cfg(feature = "etcd")]
+    pub(super) fn ignored() -> Self {
+        Self { is_ignored: true, ..Self::default() }
+    }
+
+    #[cfg(feature = "postgres")]
+    pub(super) fn duration(&self, now: Moment) -> Duration {
+        self.since.map_or_default(|since| now.since(since))
+    }
+
     pub(super) fn is_over(&self) -> bool {
         self.since.is_none()
     }
@@ -63,6 +79,7 @@ impl Outage {
                 self.since.take().is_some()
             }
             Evidence::Granted => now < mem::take(&mut self.throttled_until),
+            Evidence::Failed { .. } if self.is_ignored => false,
             Evidence::Failed { is_put, retry_after } => {
                 self.since = self.since.or(Some(now));
                 self.has_failed_put |= is_put;
@@ -84,6 +101,7 @@ impl Outage {
             RetryKind::Attempt => &mut self.next_attempt,
             RetryKind::Release => &mut self.next_release,
             RetryKind::Probe => &mut self.next_probe,
+            RetryKind::Round => &mut self.next_round,
         };
 
         let turn_at = if self.since.is_some() { *next } else { now };
@@ -101,7 +119,7 @@ impl Outage {
 }
 
 /// Returns the pause with a jitter of ±25%. `randomness` is in `0..=100`.
-pub(super) fn pause(failing_for: Duration, randomness: u32) -> Duration {
+pub(crate) fn pause(failing_for: Duration, randomness: u32) -> Duration {
     let jitter = 0.75 + f64::from(randomness.min(100)) / 200.0;
     failing_for.div_f64(5.0).clamp(MIN_PAUSE, MAX_PAUSE).mul_f64(jitter)
 }

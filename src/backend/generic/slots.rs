@@ -23,6 +23,7 @@ pub(super) struct Slots {
 struct State {
     shares: Shares,
     running: PerClass<usize>,
+    last_write: Moment,
     /// An operation that may start receives the number of running operations of its class.
     queues: PerClass<Backlog<oneshot::Sender<usize>>>,
 }
@@ -42,6 +43,7 @@ impl Slots {
         let state = State {
             shares: Shares::new(profile),
             running: PerClass::default(),
+            last_write: Moment::ORIGIN,
             queues: PerClass::default(),
         };
         Self { clock, state: Mutex::new(state) }
@@ -54,9 +56,15 @@ impl Slots {
 
     /// Records a write that succeeded, and was sent at `sent`.
     pub(super) fn write_succeeded(&self, sent: Moment) {
-        let latency = self.clock.now().since(sent);
-        let State { shares, running, .. } = &mut *self.state.lock();
-        shares.write_succeeded(latency, running);
+        let now = self.clock.now();
+        let State { shares, running, last_write, .. } = &mut *self.state.lock();
+        shares.write_succeeded(now.since(sent), running);
+        *last_write = now;
+    }
+
+    /// When the latest write succeeded.
+    pub(super) fn last_write(&self) -> Moment {
+        self.state.lock().last_write
     }
 
     /// Records that a caller was cancelled after it had `waited` for a slot.

@@ -18,7 +18,7 @@ use std::{
 };
 
 /// How often a clock that counts suspend is polled, because timers do not advance during it.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Nanoseconds since an arbitrary origin that is fixed for the process. This covers five centuries
 /// at half the size of a `Duration`, which matters because each held lock stores several.
@@ -224,25 +224,29 @@ fn since_epoch() -> Duration {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }
 
-#[cfg(unix)]
-fn since_origin() -> Duration {
-    use rustix::time::{ClockId, clock_gettime};
+/// Reads the clock of this machine. On Unix, all processes share its origin.
+#[must_use]
+#[cfg_attr(
+    not(unix),
+    expect(clippy::disallowed_methods, reason = "this module wraps the system clock")
+)]
+pub fn since_origin() -> Duration {
+    cfg_select! {
+        unix => {
+            use rustix::time::{ClockId, clock_gettime};
 
-    #[cfg(target_os = "linux")]
-    const COUNTS_SUSPEND: ClockId = ClockId::Boottime;
-    #[cfg(not(target_os = "linux"))]
-    const COUNTS_SUSPEND: ClockId = ClockId::Monotonic;
-
-    let read = clock_gettime(COUNTS_SUSPEND);
-    // Neither field is ever negative for these clocks.
-    Duration::new(u64::try_from(read.tv_sec).unwrap_or(0), u32::try_from(read.tv_nsec).unwrap_or(0))
-}
-
-#[cfg(not(unix))]
-#[expect(clippy::disallowed_methods, reason = "this module wraps the system clock")]
-fn since_origin() -> Duration {
-    static ORIGIN: OnceLock<Instant> = OnceLock::new();
-    ORIGIN.get_or_init(Instant::now).elapsed()
+            const COUNTS_SUSPEND: ClockId = cfg_select! {
+                target_os = "linux" => ClockId::Boottime,
+                _ => ClockId::Monotonic,
+            };
+            // These clocks are never negative.
+            clock_gettime(COUNTS_SUSPEND).try_into().unwrap_or_default()
+        }
+        _ => {
+            static ORIGIN: OnceLock<Instant> = OnceLock::new();
+            ORIGIN.get_or_init(Instant::now).elapsed()
+        }
+    }
 }
 
 #[cfg(test)]

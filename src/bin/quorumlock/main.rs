@@ -74,7 +74,7 @@ fn escape_arguments(mut error: clap::Error) -> clap::Error {
     for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue, ContextKind::InvalidSubcommand]
     {
         let Some(ContextValue::String(text)) = error.get(kind) else { continue };
-        let shown = one_line(&settings::node_list::without_password(text));
+        let shown = one_line(&output::show::without_password(text));
         if shown != *text {
             error.insert(kind, ContextValue::String(shown));
             // Tips repeat the argument.

@@ -173,6 +173,18 @@ fn json(value: &Value) -> String {
     shown
 }
 
+/// Shortens an argument that may be the rest of an unquoted node list, if it contains a password.
+pub(crate) fn without_password(argument: &str) -> String {
+    let lowercase = argument.to_ascii_lowercase();
+    let has_keyword =
+        ["pass=", "password=", "passwd=", "pwd="].iter().any(|key| lowercase.contains(key));
+    let has_login = argument.split_once('@').is_some_and(|(login, _)| login.contains("://"));
+    match argument.split_inclusive([':', '=']).next() {
+        Some(start) if has_keyword || has_login => format!("{start}..."),
+        Some(_) | None => argument.to_owned(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

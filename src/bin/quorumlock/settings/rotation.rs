@@ -6,10 +6,10 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use quorumlock::{Credentials, LockerBuilder, internal::is_keyword_string};
+use quorumlock::{Credentials, LockerBuilder, internal::accepts_callback};
 use tokio::task::spawn_blocking;
 
-use super::{config::Config, node_list};
+use super::config::Config;
 
 struct PasswordFile {
     config: Config,
@@ -42,16 +42,6 @@ pub(super) fn apply(
     })
 }
 
-/// The callback is unsupported on etcd and MySQL, and would replace a URL's own password.
-fn accepts_callback(url: &str) -> bool {
-    if is_keyword_string(url) {
-        return !url.contains("password");
-    }
-    !url.starts_with("etcd")
-        && !node_list::is_mysql(url)
-        && node_list::with_credentials(url, "", "password") != url
-}
-
 impl PasswordFile {
     fn read(&mut self) -> Credentials {
         let read = self.config.password();
@@ -62,20 +52,5 @@ impl PasswordFile {
             Err(failure) => tracing::warn!("{}; using the previous password", failure.why),
         }
         Credentials::password(&self.latest)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn callback_never_replaces_a_password_in_the_url() {
-        for url in ["redis://h", "redis://me@h", "postgres://me@h/d", "host=h user=me"] {
-            assert!(accepts_callback(url), "{url}");
-        }
-        for url in ["etcd://h", "redis://:own@h", "postgres://h?password=a", "host=h password=a"] {
-            assert!(!accepts_callback(url), "{url}");
-        }
     }
 }

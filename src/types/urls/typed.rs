@@ -1,36 +1,31 @@
 //! Turns a node list, as an operator types it, into URLs.
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use quorumlock::internal::{
-    consists_of, has_question_mark_in_password, is_keyword_string, is_postgres, split_scheme,
+
+use super::{
+    UrlKind, consists_of, has_question_mark_in_password, is_comma_or_space, is_keyword_string,
+    is_postgres, split_before_schemes, split_scheme,
 };
 
 /// Splits a list at commas and whitespace, lowercases schemes, and adds `redis://` to bare addresses.
 ///
 /// Passwords may contain separators, so an ambiguous entry stays whole for the library to validate.
-pub(crate) fn parse(list: &str) -> Vec<String> {
-    if is_keyword_string(list) {
-        return vec![list.trim().to_owned()];
+#[must_use]
+pub fn parse_node_list(list: &str) -> Vec<String> {
+    let mut urls = Vec::new();
+    for entry in split_before_schemes(list, is_comma_or_space) {
+        urls.extend(match split_scheme(&entry) {
+            Some((scheme, rest)) => expand(&format!("{}://{rest}", scheme.to_ascii_lowercase())),
+            None => expand(&entry),
+        });
     }
-
-    // Only a scheme starts a new entry.
-    let mut entries = Vec::new();
-    for part in list.split_inclusive(is_separator) {
-        match (split_scheme(part), entries.last_mut()) {
-            (Some((scheme, rest)), _) => {
-                entries.push(format!("{}://{rest}", scheme.to_ascii_lowercase()));
-            }
-            (None, Some(entry)) => entry.push_str(part),
-            (None, None) => entries.push(part.to_owned()),
-        }
-    }
-    entries.iter().flat_map(|entry| expand(entry.trim_matches(is_separator))).collect()
+    urls
 }
 
 /// A bare address after a URL with TLS or credentials is not expanded, because it would silently lack them.
 fn expand(entry: &str) -> Vec<String> {
     let bare = entry.strip_prefix("redis://").filter(|rest| !rest.is_empty()).unwrap_or(entry);
-    let addresses = bare.split(is_separator).filter(|address| !address.is_empty());
+    let addresses = bare.split(is_comma_or_space).filter(|address| !address.is_empty());
     if addresses.clone().all(is_address) {
         addresses.map(|address| format!("redis://{address}")).collect()
     } else {
@@ -38,29 +33,10 @@ fn expand(entry: &str) -> Vec<String> {
     }
 }
 
-pub(crate) fn is_mysql(url: &str) -> bool {
-    matches!(split_scheme(url), Some(("mysql" | "mariadb", _)))
-}
-
-/// Returns the reason why other runs of the CLI might not find their locks at this URL.
-pub(crate) fn why_unshared(url: &str) -> Option<&'static str> {
-    let path = url.strip_prefix("sqlite://").or(url.strip_prefix("sqlite:"));
-    if url.starts_with("memory://") {
-        Some(
-            "memory:// does not exclude other processes; for locks without a server, use sqlite:///PATH",
-        )
-    } else if path.is_some_and(|path| !path.starts_with('/')) {
-        Some(
-            "a relative SQLite path differs between directories; use three slashes, as in sqlite:///var/lib/app/locks.db",
-        )
-    } else {
-        None
-    }
-}
-
 /// Adds `username` and `password` to a URL. Each is added only if the URL does not already specify
 /// it, either before the `@` or as a query parameter.
-pub(crate) fn with_credentials(url: &str, username: &str, password: &str) -> String {
+#[must_use]
+pub fn with_credentials(url: &str, username: &str, password: &str) -> String {
     // PostgreSQL also accepts a connection string such as `host=db user=app`.
     if is_keyword_string(url) {
         return with_credential_keywords(url, username, password);
@@ -91,6 +67,16 @@ pub(crate) fn with_credentials(url: &str, username: &str, password: &str) -> Str
         return url.to_owned();
     }
     format!("{scheme}://{username}:{password}@{host}{tail}")
+}
+
+/// Whether a credentials callback can supply the URL's password. It would replace the URL's own.
+#[must_use]
+pub fn accepts_callback(url: &str) -> bool {
+    if is_keyword_string(url) {
+        return !url.contains("password");
+    }
+    matches!(UrlKind::of(url), UrlKind::Redis | UrlKind::Postgres)
+        && with_credentials(url, "", "password") != url
 }
 
 /// Puts the credentials first, because the last value of a keyword applies.
@@ -124,22 +110,6 @@ fn has_parameter(path_and_query: &str, prefixes: [&str; 2]) -> bool {
     pairs.any(|pair| prefixes.iter().any(|prefix| pair.starts_with(prefix)))
 }
 
-/// Shortens an argument that may be the rest of an unquoted node list, if it contains a password.
-pub(crate) fn without_password(argument: &str) -> String {
-    let lowercase = argument.to_ascii_lowercase();
-    let has_keyword =
-        ["pass=", "password=", "passwd=", "pwd="].iter().any(|key| lowercase.contains(key));
-    let has_login = argument.split_once('@').is_some_and(|(login, _)| login.contains("://"));
-    match argument.split_inclusive([':', '=']).next() {
-        Some(start) if has_keyword || has_login => format!("{start}..."),
-        Some(_) | None => argument.to_owned(),
-    }
-}
-
-fn is_separator(c: char) -> bool {
-    c == ',' || c.is_whitespace()
-}
-
 fn is_address(text: &str) -> bool {
     let host = match text.rsplit_once(':') {
         Some((host, port)) if port.parse::<u16>().is_ok() => host,
@@ -155,11 +125,11 @@ mod tests {
     #[test]
     fn lists_are_normalized_without_splitting_passwords() {
         for list in ["a, b:1,", "REDIS://a\r\nredis://b:1\n", "redis://a,b:1", " a Redis://b:1"] {
-            assert_eq!(parse(list), ["redis://a", "redis://b:1"], "{list}");
+            assert_eq!(parse_node_list(list), ["redis://a", "redis://b:1"], "{list}");
         }
-        assert_eq!(parse("redis.db"), ["redis://redis.db"]);
-        assert_eq!(parse("[::1]:7"), ["redis://[::1]:7"]);
-        assert!(parse(" ,\n").is_empty());
+        assert_eq!(parse_node_list("redis.db"), ["redis://redis.db"]);
+        assert_eq!(parse_node_list("[::1]:7"), ["redis://[::1]:7"]);
+        assert!(parse_node_list(" ,\n").is_empty());
         for whole in [
             "redis://u:1,B c@h",
             "redis://h?password=a,b",
@@ -168,7 +138,7 @@ mod tests {
             "redis://",
             "host=a,b password='c D://e',",
         ] {
-            assert_eq!(parse(whole), [whole]);
+            assert_eq!(parse_node_list(whole), [whole]);
         }
     }
 
@@ -187,6 +157,16 @@ mod tests {
             ("redis+unix:///a@b", "redis+unix://u:p%40@/a@b"),
         ] {
             assert_eq!(with_credentials(url, "u", "p@"), expected);
+        }
+    }
+
+    #[test]
+    fn callback_never_replaces_a_password_in_the_url() {
+        for url in ["redis://h", "redis://me@h", "postgres://me@h/d", "host=h user=me"] {
+            assert!(accepts_callback(url), "{url}");
+        }
+        for url in ["etcd://h", "redis://:own@h", "postgres://h?password=a", "host=h password=a"] {
+            assert!(!accepts_callback(url), "{url}");
         }
     }
 }

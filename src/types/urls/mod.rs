@@ -1,30 +1,73 @@
-//! Splits and displays URLs, including malformed ones, without revealing passwords.
+//! Splits, classifies and displays URLs, including malformed ones, without revealing passwords.
+
+#[cfg(feature = "cli")]
+pub(crate) mod typed;
 
 const JDBC: &str = "jdbc:postgresql";
 
+/// The backend that a URL names, whether or not its feature is enabled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UrlKind {
+    /// Any other text too, so that the Redis parser reports an unknown scheme.
+    Redis,
+    /// `etcd://` or `etcds://`.
+    Etcd,
+    /// A PostgreSQL URL or keyword string.
+    Postgres,
+    /// `mysql://` or `mariadb://`.
+    MySql,
+    /// `sqlite://`, or `sqlite:` without the slashes as in sqlx.
+    Sqlite,
+    /// `memory://`.
+    Memory,
+}
+
+impl UrlKind {
+    /// Classifies a URL by its scheme.
+    #[must_use]
+    pub fn of(url: &str) -> Self {
+        let short = url.split_once(':').filter(|(scheme, _)| *scheme == "sqlite");
+        let (scheme, _) = split_scheme(url).or(short).unwrap_or_default();
+        match scheme.to_ascii_lowercase().as_str() {
+            "etcd" | "etcds" => Self::Etcd,
+            "mysql" | "mariadb" => Self::MySql,
+            "sqlite" => Self::Sqlite,
+            "memory" => Self::Memory,
+            _ if is_postgres(url) => Self::Postgres,
+            _ => Self::Redis,
+        }
+    }
+}
+
 /// Splits a comma-separated list of URLs, ignoring whitespace and empty entries.
-///
-/// A comma only separates URLs if a scheme follows it, because passwords may contain commas. A keyword string is
-/// never split.
 pub(crate) fn split_urls(list: &str) -> Vec<String> {
+    split_before_schemes(list, |c| c == ',')
+}
+
+/// A separator only counts if a scheme follows it, because passwords may contain separators. A keyword
+/// string is never split.
+fn split_before_schemes(list: &str, is_separator: fn(char) -> bool) -> Vec<String> {
     if is_keyword_string(list) {
         return vec![list.trim().to_owned()];
     }
     let mut urls: Vec<String> = Vec::new();
-    for part in list.split(',') {
+    for part in list.split_inclusive(is_separator) {
         match urls.last_mut() {
-            Some(url) if split_scheme(part.trim_start()).is_none() => url.extend([",", part]),
+            Some(url) if split_scheme(part.trim_start()).is_none() => url.push_str(part),
             Some(_) | None => urls.push(part.to_owned()),
         }
     }
 
-    let urls = urls.iter().map(|url| url.trim_matches(|c: char| c == ',' || c.is_whitespace()));
+    let urls = urls.iter().map(|url| url.trim_matches(is_comma_or_space));
     urls.filter(|url| !url.is_empty()).map(str::to_owned).collect()
 }
 
+fn is_comma_or_space(c: char) -> bool {
+    c == ',' || c.is_whitespace()
+}
+
 /// Returns the text before and after `://`.
-#[must_use]
-pub fn split_scheme(url: &str) -> Option<(&str, &str)> {
+pub(crate) fn split_scheme(url: &str) -> Option<(&str, &str)> {
     url.split_once("://").filter(|(scheme, _)| {
         consists_of(scheme, "+-")
             || scheme.strip_prefix("postgresql+").is_some_and(|driver| consists_of(driver, "_"))
@@ -33,16 +76,14 @@ pub fn split_scheme(url: &str) -> Option<(&str, &str)> {
 }
 
 /// Whether the text is a PostgreSQL connection string. `SQLAlchemy` appends its driver to the scheme.
-#[must_use]
-pub fn is_postgres(text: &str) -> bool {
+pub(crate) fn is_postgres(text: &str) -> bool {
     let Some((scheme, _)) = split_scheme(text) else { return is_keyword_string(text) };
     let scheme = scheme.to_ascii_lowercase();
     matches!(scheme.split('+').next(), Some("postgres" | "postgresql" | "postgis" | JDBC))
 }
 
 /// Whether the text has libpq's form `host=… dbname=…`.
-#[must_use]
-pub fn is_keyword_string(text: &str) -> bool {
+pub(crate) fn is_keyword_string(text: &str) -> bool {
     let Some((first_key, _)) = text.split_once('=') else { return false };
     if !consists_of(first_key.trim(), "_") {
         return false;
@@ -54,8 +95,8 @@ pub fn is_keyword_string(text: &str) -> bool {
 }
 
 /// Whether the text before the `@` of a PostgreSQL URL is a login with a `?`, and not `host:port?name=a`.
-#[must_use]
-pub fn has_question_mark_in_password(login: &str) -> bool {
+#[cfg(any(feature = "cli", feature = "postgres"))]
+pub(crate) fn has_question_mark_in_password(login: &str) -> bool {
     if login.contains('/') {
         return false;
     }
@@ -93,8 +134,7 @@ fn address(rest: &str) -> Option<&str> {
 }
 
 /// Whether the text is not empty, and has only ASCII letters, digits and this `punctuation`.
-#[must_use]
-pub fn consists_of(text: &str, punctuation: &str) -> bool {
+pub(crate) fn consists_of(text: &str, punctuation: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
 }
 

@@ -45,8 +45,3 @@ pub(super) fn is_lost(guard: &LockGuard) -> bool {
     let lease = guard.lease();
     guard.is_lost() && (lease.loss().reason().is_some() || lease.remaining().is_zero())
 }
-
-/// Omits the name of the lock, which is only a scratch lock.
-pub(super) fn describe(error: &AcquireError) -> String {
-    error.to_string_without_name()
-}

@@ -22,7 +22,7 @@ pub enum Setting {
     /// The launcher passes the store a pool.
     FromPool,
     /// The deployment gives some clients the ACL permissions of version 0.1.2.
-    OldAcl,
+    NarrowAcl,
 }
 
 impl Setting {

@@ -5,8 +5,7 @@
 //! their checksum matches the spec.
 //!
 //! The checksum covers the entry's holder, which is absent where a released shared Lease has an empty
-//! one. Clients of quorumlock 0.1.3 therefore take that Lease for a foreign, free one. With a matching
-//! checksum, they would read the empty text as a holder.
+//! one.
 
 use std::time::Duration;
 

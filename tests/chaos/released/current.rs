@@ -11,10 +11,6 @@ use crate::{
 // `build` exports this function.
 pub(super) use crate::released::conformance::chaos::is_lost;
 
-pub(super) fn describe(error: &AcquireError) -> String {
-    error.to_string()
-}
-
 pub(super) const READER: Mode = Mode::Exclusive;
 
 pub(super) async fn acquire_shared(locker: &Locker, name: &str) -> Result<LockGuard, AcquireError> {

@@ -172,7 +172,7 @@ impl Copies {
             .flatten()
             .map(|(value, ttl)| (Record::parse(value, *ttl), value.clone()));
 
-        // A released client restarts the revisions, and the next write must exceed every copy.
+        // The revisions restart after a data loss that spares one copy, and the next write must exceed it.
         let revision = copies.clone().map(|(record, _)| record.revision).max()?;
         let (record, value) =
             if self.kind == RecordKind::FirstAttempt { copies.min()? } else { copies.max()? };

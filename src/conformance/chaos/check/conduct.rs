@@ -45,8 +45,8 @@ fn check_entry(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
     {
         // The ACL of version 0.1.2 does not permit `resume`.
         let is_resume = matches!(entry.event, Event::Returned { call: Call::Resume, .. });
-        let lacks_permission = is_resume && facts.history.plan.setting == Setting::OldAcl;
-        let excuse = lacks_permission.then_some(Excuse::OldAcl);
+        let lacks_permission = is_resume && facts.history.plan.setting == Setting::NarrowAcl;
+        let excuse = lacks_permission.then_some(Excuse::NarrowAcl);
         let text = format!("client {client} failed: {error}");
         return Some(finding(Rule::NoPermanentError, text).unless(excuse));
     }

@@ -26,7 +26,7 @@ pub enum Excuse {
     PauseNotRead,
     ExpiringKey,
     Revoked,
-    OldAcl,
+    NarrowAcl,
 }
 
 impl Excuse {
@@ -54,7 +54,7 @@ impl Excuse {
         Self::PauseNotRead,
         Self::ExpiringKey,
         Self::Revoked,
-        Self::OldAcl,
+        Self::NarrowAcl,
     ];
 
     /// Returns the path of a page, relative to `docs`, and the quotation from it that permits the violation.
@@ -101,7 +101,7 @@ impl Excuse {
             Self::PauseNotRead => jobs("A pause that no running replica has read yet is lost."),
             Self::ExpiringKey => guarantees("In these cases, a key instead expires one TTL after"),
             Self::Revoked => ("operations.md", "makes the holder's next renewal fail"),
-            Self::OldAcl => ("backends/redis.md", "`force_release` and `resume` fail"),
+            Self::NarrowAcl => ("backends/redis.md", "`force_release` and `resume` fail"),
         }
     }
 }

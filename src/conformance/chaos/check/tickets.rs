@@ -239,9 +239,9 @@ impl Ticket<'_> {
             }
         }
 
-        let has_old_acl = facts.history.plan.setting == Setting::OldAcl;
+        let has_narrow_acl = facts.history.plan.setting == Setting::NarrowAcl;
         let is_rejected = self.attempts_until(end).any(Attempt::is_rejected);
-        (has_old_acl && is_rejected).then_some(Excuse::OldAcl)
+        (has_narrow_acl && is_rejected).then_some(Excuse::NarrowAcl)
     }
 
     fn attempts_until(&self, at: Micros) -> impl Iterator<Item = &Attempt<'_>> {

@@ -11,7 +11,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     super::{
-        current,
         history::{Call, Entry, Event, Id, Micros, Outcome},
         plan::Plan,
     },
@@ -164,7 +163,7 @@ impl From<AcquireError> for Outcome {
         if error.is_contended() {
             Self::Contended
         } else if error.is_retryable() {
-            Self::Unavailable(current::describe(&error))
+            Self::Unavailable(error.to_string_without_name())
         } else {
             Self::Rejected(error.to_string())
         }

@@ -42,21 +42,13 @@ async fn shared_lease_follows_the_rules_of_client_go() {
     assert_eq!(store.list("b/wait/").await.unwrap(), []);
 }
 
-/// The checksum as the adapter of quorumlock 0.1.3 computes it.
-fn old_checksum(spec: &Value) -> String {
+fn checksum(spec: &Value) -> String {
     let fields = json!([spec["holderIdentity"], spec["leaseDurationSeconds"], spec["renewTime"]]);
     hex::encode(Sha256::digest(fields.to_string()))
 }
 
-/// Returns the holder that the adapter of quorumlock 0.1.3 reads, and whether it uses the annotations.
-fn old_decode(lease: &Value) -> (Option<&str>, bool) {
-    let stated = &lease["metadata"]["annotations"]["quorumlock/spec-checksum"];
-    let is_own = *stated == old_checksum(&lease["spec"]);
-    (lease["spec"]["holderIdentity"].as_str().filter(|holder| is_own || !holder.is_empty()), is_own)
-}
-
 #[tokio::test]
-async fn shared_lease_has_every_field_and_stays_readable_for_old_clients() {
+async fn shared_lease_has_every_field_of_client_go() {
     let cluster = Cluster::start().await;
     let (stores, path) = (cluster.stores().await, lease_path("shared"));
     let new_store = || stores().share("leader", "shared");
@@ -90,7 +82,8 @@ async fn shared_lease_has_every_field_and_stays_readable_for_old_clients() {
             "leaseTransitions": transitions,
         });
         assert_eq!(lease["spec"], expected);
-        assert_eq!(old_decode(&lease), (is_held.then_some(holder), is_held));
+        let stated = &lease["metadata"]["annotations"]["quorumlock/spec-checksum"];
+        assert_eq!(*stated == checksum(&lease["spec"]), is_held);
     }
 
     // A release by 0.1.3, on a Lease that 0.1.3 has created.
@@ -98,7 +91,7 @@ async fn shared_lease_has_every_field_and_stays_readable_for_old_clients() {
         "holderIdentity": null, "acquireTime": null, "leaseTransitions": null,
         "leaseDurationSeconds": 10, "renewTime": "2001-01-01T00:00:00.000000Z",
     });
-    let annotations = json!({ "quorumlock/spec-checksum": old_checksum(&spec) });
+    let annotations = json!({ "quorumlock/spec-checksum": checksum(&spec) });
     let body = json!({ "metadata": { "annotations": annotations }, "spec": spec });
     cluster.admin("PATCH", &path, &body.to_string()).await.unwrap();
     let found = store.get(SHARED).await.unwrap().unwrap();
@@ -112,7 +105,6 @@ async fn shared_lease_has_every_field_and_stays_readable_for_old_clients() {
     let other = &leases["items"][0];
     let renewed = &other["spec"]["renewTime"];
     assert_eq!(other["spec"], json!({ "leaseDurationSeconds": 91, "renewTime": renewed }));
-    assert_eq!(old_decode(other), (None, true));
 }
 
 #[tokio::test]

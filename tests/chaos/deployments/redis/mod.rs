@@ -35,7 +35,7 @@ use crate::{
 };
 
 const SETTINGS: &[Setting] =
-    &[Setting::LongTtl, Setting::WithoutRenewal, Setting::TrustDurability, Setting::OldAcl];
+    &[Setting::LongTtl, Setting::WithoutRenewal, Setting::TrustDurability, Setting::NarrowAcl];
 
 const EVICTING: &str = "redis-evicting";
 const DOCKER: &str = "redis-docker";
@@ -114,7 +114,7 @@ fn start(name: &'static str, count: usize, plan: &Plan) -> Box<dyn Servers> {
     let provider = (count == 1).then(|| Provider::without_recording(nodes[0].port(), &quirks));
     let proxy = |node: &Node| Proxy::start(provider.as_ref().map_or(node.port(), Provider::port));
     // Beside a client with the old ACL, constant evictions would be one endless quarantine.
-    let has_cache = name == EVICTING && setting != Setting::OldAcl;
+    let has_cache = name == EVICTING && setting != Setting::NarrowAcl;
     Box::new(Masters {
         name,
         setting,
@@ -140,7 +140,7 @@ impl Masters {
 
     /// Whether the mirror has had every lock and job record from the start.
     fn is_protected(&self) -> bool {
-        self.name == EVICTING && self.setting != Setting::OldAcl
+        self.name == EVICTING && self.setting != Setting::NarrowAcl
     }
 
     fn each(&self, nodes: &[usize], action: impl Fn(&Node)) {
@@ -230,7 +230,7 @@ impl Deployment for Masters {
 
 impl Servers for Masters {
     fn urls(&self, role: &Role) -> String {
-        let is_old = self.setting == Setting::OldAcl && role.slot == 1;
-        self.urls_of(if is_old { acl::OLD_USER } else { acl::USER })
+        let is_narrow = self.setting == Setting::NarrowAcl && role.slot == 1;
+        self.urls_of(if is_narrow { acl::OLD_USER } else { acl::USER })
     }
 }

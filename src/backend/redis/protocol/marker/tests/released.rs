@@ -137,9 +137,11 @@ fn parse(text: &str) -> Marker {
 #[test]
 fn stored_markers_are_understood_and_rewritten_whole() {
     for text in STORED {
-        assert_eq!(parse(text).unknown_lines, [""; 0], "{text}");
-        let kept = text.lines().filter(|line| !line.starts_with("released_max_ttl_ms: "));
-        let mut expected = kept.collect::<Vec<_>>().join("\n");
+        // This line is no longer read, so it is copied to the end like any unknown one.
+        let (unknown, known): (Vec<_>, Vec<_>) =
+            text.lines().partition(|line| line.starts_with("released_max_ttl_ms: "));
+        assert_eq!(parse(text).unknown_lines, unknown, "{text}");
+        let mut expected = [known, unknown].concat().join("\n");
         if text == V0_1_0 {
             expected.push_str("\nlongest_ttl_ms: 60000");
         }
@@ -165,7 +167,7 @@ fn order_of_optional_lines_does_not_matter() {
     ];
     let in_order = format!("{V0_1_2_ADMITTED}\n{}", lines.join("\n"));
     let reversed: Vec<_> = lines.into_iter().rev().collect();
-    let marker = parse(&format!("{V0_1_2_ADMITTED}\nyoung: {ID}\n{}", reversed.join("\n")));
+    let marker = parse(&format!("{V0_1_2_ADMITTED}\n{}", reversed.join("\n")));
 
     assert_eq!(marker.to_string(), in_order);
     assert_eq!(marker.unknown_lines, ["of a later version: x"]);

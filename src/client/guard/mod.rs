@@ -127,7 +127,7 @@ impl LockGuard {
         Arc::clone(&self.lease)
     }
 
-    /// Returns the lease for [`while_held`](super::locker::run::while_held). Call this before the closure,
+    /// Returns the lease for [`while_held`](super::locker::cancellation::while_held). Call this before the closure,
     /// which may spawn a task and panic before it returns a future.
     pub(crate) fn lend(&self) -> Arc<dyn Lease> {
         self.lease.loss().set_lent(true);

@@ -14,8 +14,8 @@ use crate::{
     client::guard::Guard,
     runtime::{Backoff, Moment},
     types::{
-        AcquireError, Answer, Holder, LockParams, NodeFailure, NodeOutcome, OwnerId,
-        explanation::Cause,
+        AcquireError, Answer, Holder, LockParams, NodeFailure, NodeOutcome, OptionsError, OwnerId,
+        RawKeyError, explanation::Cause,
     },
 };
 
@@ -111,6 +111,18 @@ fn advise_by_age(mut refusal: AcquireError, age: Duration, wait: Duration) -> Ac
 }
 
 impl Locker {
+    /// Names the caller's request in the error of an acquisition of `lock`.
+    pub(in crate::client) fn explain(&self, mut error: AcquireError, lock: &str) -> AcquireError {
+        let (action, requested) = self.context.describe("acquire", lock);
+        if let AcquireError::Options(OptionsError::RawKey(
+            RawKeyError::Reserved { name } | RawKeyError::OtherSlot { name, .. },
+        )) = &mut error
+        {
+            requested.clone_into(name);
+        }
+        self.failed_to(&action, requested, error)
+    }
+
     /// Acquires the lock unless another caller has it, and retries an outage until `deadline`.
     ///
     /// Returns `Held` if another caller holds the lock, and `Tied` if other callers have some of the

@@ -18,7 +18,9 @@ use crate::{
         guard::{Guard, LockGuard, fenced_guard::FencedGuard},
         locker::{
             Locker,
-            run::{Ended, RunError, run_result, until_lost},
+            cancellation::{Ended, until_lost},
+            run::run_result,
+            run_error::RunError,
         },
     },
     types::{

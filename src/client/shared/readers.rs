@@ -7,7 +7,7 @@ use futures::FutureExt;
 use crate::{
     client::{
         guard::{Guard, LockGuard, fenced_guard::FencedGuard, shared_guard::SharedGuard},
-        locker::{Locker, check_runtime, run::RunError},
+        locker::{Locker, check_runtime, run_error::RunError},
     },
     types::{AcquireError, LockOptions, LockParams, error_debug::debug_as_display},
 };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use redis_protocol::redis_keyslot;
 
-use super::{marker::FleetKeys, readers::CLOSED};
+use super::{fleet_keys::FleetKeys, readers::CLOSED};
 use crate::{
     backend::interface::RecordKind,
     types::{DETACHED, OptionsError, OwnerId, REVOKED, RawKeyError, Resource, identity},

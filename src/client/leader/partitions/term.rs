@@ -15,7 +15,7 @@ use crate::{
     client::{
         guard::fenced_guard::FencedGuard,
         leader::election::{overdue, step_down},
-        locker::run::while_held,
+        locker::cancellation::while_held,
     },
     runtime::due_after,
 };

@@ -72,7 +72,7 @@ pub(super) struct Loan<'a, DB: Database> {
     since: Moment,
     generation: u64,
     pub(super) is_new: bool,
-    is_healthy: bool,
+    has_succeeded: bool,
 }
 
 /// What a waiting call does next.
@@ -156,7 +156,7 @@ impl<DB: Database> Private<DB> {
             demand.in_use = demand.in_use.saturating_add(1);
             let Idle { is_new, .. } = latest;
             let loan =
-                Loan { shared: &self.shared, since: now, generation, is_new, is_healthy: false };
+                Loan { shared: &self.shared, since: now, generation, is_new, has_succeeded: false };
             let unused = idle.partition_point(|idle| now.since(idle.since) >= CLOSE_AFTER);
             return Step::Take(latest, loan, idle.drain(..unused).collect());
         }
@@ -272,7 +272,7 @@ impl<DB: Database> Shared<DB> {
 impl<DB: Database> Loan<'_, DB> {
     /// Makes the connection available again.
     pub(super) fn keep(mut self, connection: DB::Connection) {
-        self.is_healthy = true;
+        self.has_succeeded = true;
         let idle = Idle {
             connection,
             since: Clock::System.now(),
@@ -285,7 +285,7 @@ impl<DB: Database> Loan<'_, DB> {
     /// Closes the connection and the idle ones gracefully.
     pub(super) async fn close(mut self, connection: DB::Connection) {
         // Otherwise, the drop would abort a connection that becomes idle meanwhile.
-        self.is_healthy = true;
+        self.has_succeeded = true;
         let idle = mem::take(&mut self.shared.state.lock().idle);
         connection.close().await.ok();
         close_all(idle).await;
@@ -296,9 +296,9 @@ impl<DB: Database> Drop for Loan<'_, DB> {
     fn drop(&mut self) {
         self.shared.update(|State { idle, demand }| {
             let now = Clock::System.now();
-            demand.call_ended(self.since, self.is_healthy, now);
+            demand.call_ended(self.since, self.has_succeeded, now);
             // The idle connections have probably failed too. In a congestion, renewals need the latest.
-            if !self.is_healthy {
+            if !self.has_succeeded {
                 idle.drain(..idle.len().saturating_sub(demand.is_congested(now).into()));
             }
         });

@@ -60,10 +60,25 @@ pub(super) fn cluster_warning(
         let advised = ADVISED_NODE_TIMEOUT.as_millis();
         remedies.push(format!("run `CONFIG SET cluster-node-timeout {advised}` on every node"));
     }
-    let outage = cluster_outage(node_timeout.min(ADVISED_NODE_TIMEOUT));
+    remedies.extend(ttl_remedies(node_timeout.min(ADVISED_NODE_TIMEOUT), ttl, max_ttl));
+
+    Some(format!(
+        "cluster-node-timeout is {}, so a crash of a master can end locks whose TTL is below {} s: {}",
+        node_timeout.as_millis(),
+        needed_ttl.as_secs_f64().ceil(),
+        remedies.join("; ")
+    ))
+}
+
+/// Returns the changes of `ttl` and `max_ttl` that are still needed with this `node_timeout`. They advise
+/// the longer TTL of the CLI's commands, so that one value suits all programs.
+fn ttl_remedies(node_timeout: Duration, ttl: Duration, max_ttl: Duration) -> Vec<String> {
+    let outage = cluster_outage(node_timeout);
     let for_library = outage.saturating_mul(LIBRARY_TTL_PER_OUTAGE);
     let for_commands = outage.saturating_mul(TTL_PER_OUTAGE);
     let seconds = for_commands.as_secs_f64().ceil();
+
+    let mut remedies = Vec::new();
     if ttl < for_library {
         remedies.push(format!("use a TTL of {seconds} s"));
     } else if ttl < for_commands {
@@ -72,13 +87,7 @@ pub(super) fn cluster_warning(
     if max_ttl < for_commands {
         remedies.push(format!("for that TTL, set max_ttl to {seconds} s in every program"));
     }
-
-    Some(format!(
-        "cluster-node-timeout is {}, so a crash of a master can end locks whose TTL is below {} s: {}",
-        node_timeout.as_millis(),
-        needed_ttl.as_secs_f64().ceil(),
-        remedies.join("; ")
-    ))
+    remedies
 }
 
 /// How long a failover takes. A node can go half the timeout without a ping.

@@ -32,6 +32,12 @@ impl Round {
         Self { outcomes: known.into(), inbox }
     }
 
+    /// Starts a round without requests, to which nodes can be [added](Self::expect_from).
+    pub(super) fn empty(nodes: usize) -> Self {
+        let outcomes = vec![NodeOutcome::Failed(NodeFailure::NotAsked); nodes].into();
+        Self { outcomes, inbox: Arc::default() }
+    }
+
     /// Adds a node to the round, and returns the destination for its reply.
     pub(super) fn expect_from(&mut self, index: usize) -> ReplyTo {
         if let Some(outcome) = self.outcomes.get_mut(index) {

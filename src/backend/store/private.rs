@@ -66,7 +66,7 @@ struct Idle<DB: Database> {
     is_new: bool,
 }
 
-/// Counts a connection as in use. Unless it is healthy, its drop discards the idle ones.
+/// Counts a connection as in use. Unless its call has succeeded, its drop discards the idle ones.
 pub(super) struct Loan<'a, DB: Database> {
     shared: &'a Shared<DB>,
     since: Moment,

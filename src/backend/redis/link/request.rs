@@ -200,13 +200,18 @@ impl Encoder<'_> {
         fleet: &FleetKeys,
         args: &mut Arguments,
     ) -> Option<()> {
-        let (name, [a, mut b, c]) = operation.function()?;
+        let (name, [ttl_ms, mut idle_ms, number]) = operation.function()?;
         if operation.is_fenced() && fleet.is_single_node {
-            b = NO_COUNTER;
+            idle_ms = NO_COUNTER;
         }
 
         args.push(name);
-        for number in [self.is_mirrored.into(), a, b, c] {
+        for field in [self.is_mirrored.into(), ttl_ms, idle_ms] {
+            args.push_number(' ', field);
+        }
+        if let Operation::Detach { .. } = operation {
+            args.push(&format!(" {number:016x}"));
+        } else {
             args.push_number(' ', number);
         }
         args.push(" ");
@@ -274,7 +279,7 @@ mod tests {
             token: crate::FencingToken::new(token),
         };
         let expected = format!(
-            "7|q:marker|q:max|a|b|q:fence:a|q:fence:b|q:mirror|raise 1 5 0 0 - 8|m|{0}|{0}|90|80",
+            "7|q:marker|q:max|a|b|q:fence:a|q:fence:b|q:mirror|raise 1 0 5 0 - 8|m|{0}|{0}|90|80",
             owner(1)
         );
         let keys = FleetKeys::with_prefix("q:");

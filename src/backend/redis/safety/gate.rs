@@ -40,7 +40,7 @@ pub(crate) enum MarkerId {
 
 impl AdmittedId {
     /// Returns the form in which a batch presents the ID.
-    pub(crate) fn epoch(&self) -> &ExpectedMarker {
+    pub(crate) fn expected(&self) -> &ExpectedMarker {
         &self.0
     }
 }
@@ -51,8 +51,8 @@ impl MarkerId {
     }
 
     pub(super) fn waiting(marker: &Marker, keys: &FleetKeys) -> Self {
-        let epoch = ExpectedMarker { keys: keys.clone(), mark: marker.waiting_mark() };
-        Self::Waiting(WaitingId(Arc::new(epoch)))
+        let expected = ExpectedMarker { keys: keys.clone(), mark: marker.waiting_mark() };
+        Self::Waiting(WaitingId(Arc::new(expected)))
     }
 }
 
@@ -103,7 +103,7 @@ impl Cleared {
     }
 
     /// Returns the marker ID to send: the operation's own, or else the node's current one.
-    pub(crate) fn epoch<'a>(
+    pub(crate) fn expected<'a>(
         &'a self,
         current: Option<&'a AdmittedId>,
     ) -> Option<&'a ExpectedMarker> {
@@ -111,7 +111,7 @@ impl Cleared {
             Some(MarkerId::Admitted(AdmittedId(own)) | MarkerId::Waiting(WaitingId(own))) => {
                 Some(own)
             }
-            None => current.map(AdmittedId::epoch),
+            None => current.map(AdmittedId::expected),
         }
     }
 

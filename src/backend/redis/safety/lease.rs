@@ -144,7 +144,7 @@ impl LeaseState {
             owner: self.owner,
             ttl_ms: millis(params.ttl),
             idle_ms: params.idle_ms,
-            epoch: lineage,
+            lineage,
         };
         Some(Request { operation, stamp, vote: None })
     }
@@ -349,7 +349,6 @@ impl LeaseState {
             owner: self.owner,
             ticket: ticket.owner(),
             keep_ms: millis(keep_for),
-            epoch: 0,
         };
         Some(Request { operation, stamp: self.stamp(node, now, Purpose::Other), vote: None })
     }

@@ -58,7 +58,7 @@ impl Request {
     /// - If it is current, the node reports the ticket as missing, which is then the right answer.
     pub(crate) fn for_lineage(&self, current: Option<u64>) -> Self {
         let mut request = Self { operation: self.operation.clone(), ..*self };
-        if let Operation::Resume { owner, epoch: lineage, .. } = &mut request.operation
+        if let Operation::Resume { owner, lineage, .. } = &mut request.operation
             && current != Some(*lineage)
         {
             let TicketId(issued) = TicketId::of(*owner);

@@ -35,7 +35,7 @@ pub(super) fn call(
     marker_id: Option<&AdmittedId>,
     none: &ExpectedMarker,
 ) {
-    let response = link.call(cleared.operation(), cleared.epoch(marker_id).unwrap_or(none));
+    let response = link.call(cleared.operation(), cleared.expected(marker_id).unwrap_or(none));
     let (_, sent) = cleared.into_sent();
     // An async block would store the future twice: as a capture and while awaiting it.
     answers.push(response.map(move |outcome| Received::Single(id, sent.answered(outcome))));
@@ -59,7 +59,7 @@ pub(super) fn call_batch(
             operations.push(operation);
         }
 
-        let response = link.call_batch(operations, marker_id.epoch());
+        let response = link.call_batch(operations, marker_id.expected());
         answers.push(response.map(|response| Received::Batch(batch_replies(calls, response))));
     }
 }

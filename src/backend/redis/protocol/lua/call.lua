@@ -29,11 +29,10 @@ end
 -- `sets` has the result of SET for the other requests.
 local sets
 if operation == 'acquire' then
-  local ttl, sequence = a, c
-  local is_uncontended = sequence == '0' or (sequence == '1' and not has_queues)
+  local is_uncontended = call_number == '0' or (call_number == '1' and not has_queues)
   for i = 3, last do
     -- pcall: a server whose memory is full can still report that a lock is held.
-    local set = redis.pcall('SET', KEYS[i], ARGV[i], 'NX', 'PX', ttl)
+    local set = redis.pcall('SET', KEYS[i], ARGV[i], 'NX', 'PX', call_ttl)
     if is_uncontended and set and set.ok then
       answered = answered + 1
       replies[i] = DONE
@@ -90,7 +89,8 @@ if answered < count then
         marker = is_readable and marker, is_expected = is_expected, set = sets and sets[i],
         is_reader = string.byte(ARGV[i], AFTER_OWNER_ID) == READER_MARK,
       }
-      local has_reply, reply = pcall(run, request, a, operation == 'raise' and ARGV[i + count] or b, c)
+      local number = operation == 'raise' and ARGV[i + count] or call_number
+      local has_reply, reply = pcall(run, request, call_ttl, call_idle, number)
       replies[i] = has_reply and reply or failure(reply)
 
       -- pcall: the request has had its effect, and the waiting readers also poll.
@@ -106,8 +106,7 @@ if answered < count then
 end
 
 -- 4. Issue the tokens of the fenced acquisitions that were granted.
-local idle = b
-if operation == 'acquire' and idle ~= '0' then
+if operation == 'acquire' and call_idle ~= '0' then
   local counter_keys, granted = {false}, 0
   for i = 3, last do
     if replies[i] == DONE then
@@ -118,7 +117,7 @@ if operation == 'acquire' and idle ~= '0' then
 
   local has_tokens, tokens
   if granted > 0 then
-    has_tokens, tokens = pcall(issue_tokens, counter_keys, may_have_counters, idle, marker)
+    has_tokens, tokens = pcall(issue_tokens, counter_keys, may_have_counters, call_idle, marker)
   end
 
   local issued = 0
@@ -128,7 +127,7 @@ if operation == 'acquire' and idle ~= '0' then
       replies[i] = TOKEN_PREFIX .. tokens[issued] .. ' '
     elseif replies[i] == DONE then
       -- One lock's counter may be the cause, so each lock tries again alone.
-      local has_token, result = pcall(issue_tokens, {KEYS[i + count]}, true, idle, marker)
+      local has_token, result = pcall(issue_tokens, {KEYS[i + count]}, true, call_idle, marker)
       replies[i] = has_token and TOKEN_PREFIX .. result[1] .. ' ' or failure(result)
 
       -- Redis does not roll back after an error. A key that existed before or is shared stays: it may be held.

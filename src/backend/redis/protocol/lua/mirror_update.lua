@@ -7,8 +7,7 @@ local LAST_SEQUENCE = '4294967296'
 -- include mirror_basics.lua
 
 -- After a refill, no request from the holder's time as a waiter may offer a restored vote.
-local sequence = operation == 'acquire' and c or operation == 'refill' and LAST_SEQUENCE or '0'
-local ttl = a
+local sequence = operation == 'acquire' and call_number or operation == 'refill' and LAST_SEQUENCE or '0'
 local deadline
 local updates, released = {}, {}
 local sweeps = 0
@@ -24,7 +23,7 @@ for i = 3, last do
     elseif operation == 'acquire' and string.sub(value, OWNER_ID_LENGTH, OWNER_ID_LENGTH) == 'f' then
       sweeps = sweeps + 1
     end
-    deadline = deadline or string.format('%.0f', now_ms() + ttl)
+    deadline = deadline or string.format('%.0f', now_ms() + call_ttl)
     updates[#updates + 1] = fields[i]
     updates[#updates + 1] = entry_text(stored[i], value, deadline, sequence)
   elseif operation ~= 'raise' then

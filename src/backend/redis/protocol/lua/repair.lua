@@ -12,7 +12,7 @@ end
 -- Raises the counter to a token that another node granted, so that this node confirms it.
 -- Returns '1 0': raised; '0 0': the owner does not hold the lock, or this node has granted a larger token.
 -- Other readers take tokens while a reader holds the lock, so a larger counter confirms a reader's.
-local function raise(request, idle, token)
+local function raise(request, _, idle, token)
   local MISSING = '0 0 '
   local DONE = '1 0 '
 

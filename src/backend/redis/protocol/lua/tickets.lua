@@ -2,9 +2,9 @@
 -- They leave the queue alone. A ticket's owner ID ends in 16 zeros, and every attempt to resume it shares the other
 -- 16 digits.
 
--- Replaces the owner's key with a detached lock whose ID begins with the 32-bit numbers `high` and `low`.
+-- Replaces the owner's key with a detached lock whose ID begins with the 16 digits of `ticket`.
 -- Returns '1 0': detached; '0 0': the owner does not have the key.
-local function detach(request, keep_for, high, low)
+local function detach(request, keep_for, _, ticket)
   local MISSING = '0 0 '
   local DONE = '1 0 '
   local HALF_ID_LENGTH = 16
@@ -15,7 +15,6 @@ local function detach(request, keep_for, high, low)
     return MISSING
   end
 
-  local ticket = string.format('%08x%08x', high, low)
   redis.call('SET', lock, ticket .. string.rep('0', HALF_ID_LENGTH) .. DETACHED, 'PX', keep_for)
   return DONE
 end

@@ -29,7 +29,7 @@ fn tickets_and_records_never_reuse_a_round() {
     let key = Key::new("k");
     for operation in [
         resumption().operation,
-        Operation::Detach { key: key.clone(), owner: OWNER, ticket: OWNER, keep_ms: 1, epoch: 0 },
+        Operation::Detach { key: key.clone(), owner: OWNER, ticket: OWNER, keep_ms: 1 },
         Operation::Remember { key, text: String::new(), ttl_ms: 1 },
     ] {
         assert!(

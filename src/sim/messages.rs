@@ -10,6 +10,7 @@ use tokio::{
 use crate::{
     backend::redis::{
         protocol::{read_keys, script::digest},
+        safety::decode::mismatched_reply,
         wire::{Command, Event, Value, failure::of_error_reply},
     },
     types::NodeFailure,
@@ -28,6 +29,10 @@ pub(super) enum Request {
 impl Request {
     pub(super) const fn operations(&self) -> usize {
         if let Self::Command(command) = self { command.operations } else { 0 }
+    }
+
+    pub(super) fn is_lock_call(&self) -> bool {
+        matches!(self, Self::Command(Command { name: "EVALSHA", operations: 1.., .. }))
     }
 
     /// Whether the link's faults can lose this request or its reply. A handshake is spared, and an
@@ -73,6 +78,14 @@ pub(super) enum Delivery {
 /// Receives the reply to a request.
 pub(super) type Caller = oneshot::Sender<Result<Value, NodeFailure>>;
 
+/// A request that awaits its reply.
+#[derive(Debug)]
+pub(super) struct Awaiting {
+    pub(super) number: u64,
+    pub(super) is_lock_call: bool,
+    pub(super) caller: Caller,
+}
+
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) client: usize,
@@ -84,7 +97,7 @@ pub(super) struct Connection {
     /// Requests buffered while the server is frozen or busy.
     pub(super) unread: VecDeque<(u64, Request)>,
     /// The client's pending requests, in send order.
-    pub(super) pending: VecDeque<(u64, Caller)>,
+    pub(super) pending: VecDeque<Awaiting>,
     /// `None` once the client's end is closed.
     pub(super) events: Option<mpsc::UnboundedSender<Event>>,
     pub(super) next_number: u64,
@@ -105,7 +118,7 @@ impl Connection {
                 }
             }
             Reply::Closed(cause) => {
-                for (_, caller) in self.pending.drain(..) {
+                for Awaiting { caller, .. } in self.pending.drain(..) {
                     caller.send(Err(NodeFailure::Disconnected { cause: cause.to_owned() })).ok();
                 }
                 if let Some(events) = self.events.take() {
@@ -116,13 +129,16 @@ impl Connection {
     }
 
     /// Replies are assigned to requests by order, so their numbers differ once a message was lost.
+    ///
+    /// A lock call then gets another request's result, which the client must detect by its call ID. Other
+    /// commands cannot detect that, and TCP loses no single message, so their connection fails instead.
     fn answer_oldest(&mut self, number: u64, result: Result<Value, String>) {
-        let Some((expected, caller)) = self.pending.pop_front() else { return };
-        let result = if number == expected {
+        let Some(oldest) = self.pending.pop_front() else { return };
+        let result = if number == oldest.number || (oldest.is_lock_call && result.is_ok()) {
             result.map_err(|error| of_error_reply(&error))
         } else {
-            Err(NodeFailure::Disconnected { cause: "a reply did not match its request".to_owned() })
+            Err(mismatched_reply())
         };
-        caller.send(result).ok();
+        oldest.caller.send(result).ok();
     }
 }

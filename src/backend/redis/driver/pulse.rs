@@ -12,7 +12,7 @@ const TOLERANCE: u32 = 2;
 /// A longer silence ends the connection.
 const MAX_SILENCE: Duration = Duration::from_secs(2);
 /// A silence counts less with its age, and not at all after this time.
-const REMEMBER_FOR: Duration = Duration::from_secs(10);
+const REMEMBER_FOR_MS: u32 = 10_000;
 /// It also halves whenever all requests are answered within this time.
 const PROMPT: Duration = Duration::from_millis(30);
 
@@ -32,7 +32,8 @@ impl Pulse {
 
     pub(super) fn replied(&mut self, expects_more: bool, now: Instant) {
         let silence = now.duration_since(self.silent_since(now)).min(MAX_SILENCE);
-        if silence >= self.longest_silence(now) {
+        let longest = self.longest_silence(now).max(silence);
+        if silence == longest {
             self.longest = Some((silence, now));
         }
         self.last_reply = Some(now);
@@ -40,7 +41,7 @@ impl Pulse {
         if let Some(began) = self.busy_since.take_if(|_| !expects_more)
             && now.duration_since(began) < PROMPT
         {
-            self.longest = Some((self.longest_silence(now).div_f64(2.0), now));
+            self.longest = Some((longest.checked_div(2).unwrap_or_default(), now));
         }
     }
 
@@ -59,7 +60,9 @@ impl Pulse {
 
     fn longest_silence(&self, now: Instant) -> Duration {
         let Some((silence, ended)) = self.longest else { return Duration::ZERO };
-        let left = REMEMBER_FOR.saturating_sub(now.duration_since(ended));
-        silence.mul_f64(left.div_duration_f64(REMEMBER_FOR))
+        // In integers, because this runs for each reply.
+        let age_ms = u32::try_from(now.duration_since(ended).as_millis()).unwrap_or(u32::MAX);
+        let weighted = silence.saturating_mul(REMEMBER_FOR_MS.saturating_sub(age_ms));
+        weighted.checked_div(REMEMBER_FOR_MS).unwrap_or_default()
     }
 }

@@ -18,7 +18,7 @@ use crate::{
         interface::Pending,
         redis::{
             protocol::{
-                FleetKeys,
+                FleetKeys, SCAN_START,
                 mirror::{MIRROR_PERMISSIONS, mirror_cursor, next_cursor},
                 remaining_ttl,
                 script::assemble,
@@ -44,9 +44,6 @@ pub(crate) struct StoredLock {
     pub(crate) remaining: Duration,
     pub(crate) waiters: Option<usize>,
 }
-
-/// The cursor that starts a scan, and that its last page returns.
-pub(crate) const SCAN_START: &str = "0";
 
 /// One reply to `SCAN`.
 pub(crate) struct Page {

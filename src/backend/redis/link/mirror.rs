@@ -5,9 +5,7 @@ use std::time::Duration;
 use super::commands::Commands;
 use crate::{
     backend::redis::{
-        protocol::{
-            FleetKeys, Inspection, admin::SCAN_START, remaining_ttl, script::MIRROR_COMMANDS,
-        },
+        protocol::{FleetKeys, Inspection, SCAN_START, remaining_ttl, script::MIRROR_COMMANDS},
         safety::decode::mismatched_reply,
         wire::Value,
     },

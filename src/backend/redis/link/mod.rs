@@ -23,7 +23,7 @@ mod diagnosis;
 mod admin;
 
 pub(crate) use self::{
-    admin::{Page, SCAN_START, StoredLock},
+    admin::{Page, StoredLock},
     commands::Commands,
     dialer::{Dialed, Dialer, Disconnector, Route},
     node::NodeSettings,

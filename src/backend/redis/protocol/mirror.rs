@@ -19,7 +19,7 @@ use std::sync::{
     atomic::{AtomicU8, Ordering},
 };
 
-use super::{FleetKeys, Inspection, Marker, admin::SCAN_START};
+use super::{FleetKeys, Inspection, Marker, SCAN_START};
 use crate::types::{Key, fencing_token};
 
 /// The ACL permissions that a client needs to use the mirror.

@@ -1,6 +1,10 @@
 //! A command and its arguments.
 
-use std::{fmt, iter::once, ops::Range};
+use std::{
+    fmt::{self, NumBuffer},
+    iter::once,
+    ops::Range,
+};
 
 use bytes::Bytes;
 
@@ -78,7 +82,7 @@ impl Arguments {
 
     /// Appends a number without using `Display`, which is several times slower.
     pub(crate) fn put_number(&mut self, number: u64) {
-        push_digits(&mut self.text, number);
+        self.text.push_str(number.format_into(&mut NumBuffer::new()));
         self.end();
     }
 
@@ -90,7 +94,7 @@ impl Arguments {
     /// Continues the current argument with a separator and a number.
     pub(crate) fn push_number(&mut self, separator: char, number: u64) {
         self.text.push(separator);
-        push_digits(&mut self.text, number);
+        self.text.push_str(number.format_into(&mut NumBuffer::new()));
     }
 
     pub(crate) fn put_count(&mut self, count: usize) {
@@ -101,24 +105,16 @@ impl Arguments {
         ranges(&self.ends).filter_map(|range| self.text.get(range))
     }
 
-    /// Converts each argument without copying it.
-    pub(crate) fn into_vec<T>(self, convert: impl Fn(Bytes) -> T) -> Vec<T> {
+    /// Splits the buffer without copying it.
+    pub(crate) fn into_vec(self) -> Vec<Bytes> {
         let text = Bytes::from(self.text);
-        ranges(&self.ends).map(|range| convert(text.slice(range))).collect()
+        ranges(&self.ends).map(|range| text.slice(range)).collect()
     }
 }
 
 fn ranges(ends: &[usize]) -> impl Iterator<Item = Range<usize>> {
     let begins = once(0).chain(ends.iter().copied());
     begins.zip(ends).map(|(begin, end)| begin..*end)
-}
-
-fn push_digits(text: &mut String, number: u64) {
-    if number >= 10 {
-        push_digits(text, number / 10);
-    }
-    let digit = u8::try_from(number % 10).unwrap_or(0);
-    text.push(char::from(b'0'.wrapping_add(digit)));
 }
 
 #[cfg(test)]
@@ -135,7 +131,7 @@ mod tests {
         for number in [0, 7, 10, 1_907, u64::MAX] {
             args.put_number(number);
         }
-        let texts = args.into_vec(|bytes| bytes);
+        let texts = args.into_vec();
         assert_eq!(texts[..4], ["digest", "2", "", "ab"]);
         assert_eq!(texts[4..], ["0", "7", "10", "1907", "18446744073709551615"]);
     }

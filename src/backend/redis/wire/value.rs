@@ -39,7 +39,7 @@ impl Value {
 
     /// Returns an integer, or a string of digits.
     pub(crate) fn as_integer(&self) -> Option<i64> {
-        self.as_text()?.parse().ok()
+        if let Self::Integer(number) = self { Some(*number) } else { self.as_text()?.parse().ok() }
     }
 
     pub(crate) fn as_list(&self) -> Option<&[Self]> {

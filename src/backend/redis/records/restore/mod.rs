@@ -36,8 +36,8 @@ use crate::{
         redis::{
             admission::AdmissionRecord,
             driver::{NodeDriver, ReplyTo},
-            link::{Page, RedisNode, SCAN_START},
-            protocol::{Marker, Operation, script::digest},
+            link::{Page, RedisNode},
+            protocol::{Marker, Operation, SCAN_START, script::digest},
             quorum::Quorum,
         },
         status::NodeEvents,

@@ -7,7 +7,7 @@
 //! within 10 s, once the lock `<prefix>copying` is free.
 
 use crate::{
-    backend::redis::{admission::AdmissionRecord, link::SCAN_START},
+    backend::redis::{admission::AdmissionRecord, protocol::SCAN_START},
     types::RecordCopying,
 };
 

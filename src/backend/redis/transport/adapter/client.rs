@@ -51,10 +51,11 @@ impl Connection for Client {
     fn send(&self, command: Command) -> Reply {
         let client = self.unbounded();
         let name = CustomCommand::new_static(command.name, None::<u16>, false);
-        let args = command.arguments.into_vec(FredValue::Bytes);
-        Box::pin(async move {
+        let args = command.arguments.into_vec();
+        // Allocating first lets the compiler build the future in place, instead of copying it.
+        Box::into_pin(Box::write(Box::new_uninit(), async move {
             client.custom(name, args).await.map(convert).map_err(|error| failed_call(&error))
-        })
+        }))
     }
 
     fn has_pushes(&self) -> bool {

@@ -2,6 +2,8 @@
 
 use std::{
     fmt,
+    future::pending,
+    pin::pin,
     sync::Arc,
     task::{Context, Poll},
     time::Duration,
@@ -15,12 +17,11 @@ use fred::{
         config::{Config, ConnectionConfig, PerformanceConfig, TcpConfig},
     },
 };
-use futures::{
-    FutureExt, StreamExt,
-    future::BoxFuture,
-    stream::{BoxStream, unfold},
+use futures::{FutureExt, future::BoxFuture};
+use tokio::{
+    sync::broadcast::{Receiver, error::RecvError},
+    task::AbortHandle,
 };
-use tokio::sync::broadcast::{Receiver, error::RecvError};
 
 use super::{
     client::{Client, convert},
@@ -29,10 +30,10 @@ use super::{
 };
 use crate::{
     backend::redis::wire::{
-        Event, Events, Wire,
+        Event, Events, Value, Wire,
         failure::{CLOSED, is_transient, unreachable},
     },
-    runtime::Mutex,
+    runtime::{FutureSet, Mutex},
     types::NodeFailure,
 };
 
@@ -111,49 +112,66 @@ impl Socket {
     }
 
     pub(crate) fn into_wire(self) -> Wire {
-        let messages = unfold(self.client.0.message_rx(), next_message).boxed();
-        let events = TaskEvents { messages: Mutex::new(messages), task: self.task };
+        let task = self.task.abort_handle();
+        let awaited = FutureSet::default();
+        awaited.push(next_message(self.client.0.message_rx()));
+        awaited.push(self.task.map(|ended| match ended {
+            Ok(Err(error)) => Received::Closed(io_message(error.details())),
+            Ok(Ok(())) | Err(_) => Received::Closed("closed".to_owned()),
+        }));
+        let events = TaskEvents { awaited: Mutex::new(awaited), task };
         Wire { connection: Arc::new(self.client), events: Box::new(events) }
     }
 }
 
-async fn next_message(mut receiver: Receiver<Message>) -> Option<(Message, Receiver<Message>)> {
+enum Received {
+    Message(Value, Receiver<Message>),
+    Closed(String),
+}
+
+async fn next_message(mut receiver: Receiver<Message>) -> Received {
     loop {
         match receiver.recv().await {
-            Ok(message) => return Some((message, receiver)),
+            Ok(message) => return Received::Message(convert(message.value), receiver),
             // Waiters recover from lost messages by polling.
             Err(RecvError::Lagged(_)) => {}
-            Err(RecvError::Closed) => return None,
+            // The end of the task reports this.
+            Err(RecvError::Closed) => pending().await,
         }
     }
 }
 
 struct TaskEvents {
-    /// Never locked. The mutex only makes the stream `Sync`.
-    messages: Mutex<BoxStream<'static, Message>>,
-    task: Task,
+    /// The next message, and the end of the task. The driver polls the events several times per request,
+    /// and the set skips those that were not woken. The mutex is never locked, and only makes it `Sync`.
+    awaited: Mutex<FutureSet<Received>>,
+    task: AbortHandle,
 }
 
 impl Events for TaskEvents {
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Event> {
-        match self.messages.get_mut().poll_next_unpin(context) {
-            Poll::Ready(Some(message)) => Poll::Ready(Event::Message(convert(message.value))),
-            Poll::Ready(None) => Poll::Ready(Event::Closed("closed".to_owned())),
-            Poll::Pending => self.task.poll_unpin(context).map(|ended| match ended {
-                Ok(Err(error)) => Event::Closed(io_message(error.details())),
-                Ok(Ok(())) | Err(_) => Event::Closed("closed".to_owned()),
-            }),
-        }
+        let awaited = self.awaited.get_mut();
+        let received = pin!(awaited.next()).poll(context);
+        received.map(|received| match received {
+            Received::Message(message, receiver) => {
+                awaited.push(next_message(receiver));
+                Event::Message(message)
+            }
+            Received::Closed(cause) => Event::Closed(cause),
+        })
     }
 
     fn is_closed(&self) -> bool {
         self.task.is_finished()
     }
 
-    fn close(self: Box<Self>) -> BoxFuture<'static, ()> {
+    fn close(mut self: Box<Self>) -> BoxFuture<'static, ()> {
         self.task.abort();
-        // The task's cancellation error is expected.
-        self.task.map(drop).boxed()
+        Box::pin(async move {
+            while !self.is_closed() {
+                self.awaited.get_mut().next().await;
+            }
+        })
     }
 }
 

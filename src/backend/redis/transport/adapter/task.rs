@@ -11,7 +11,7 @@ use fred::{
     interfaces::ClientLike,
 };
 use futures::FutureExt;
-use tokio::task::{JoinError, JoinHandle};
+use tokio::task::{AbortHandle, JoinError, JoinHandle};
 
 /// fred's I/O task. Dropping it closes the connection.
 #[derive(Debug)]
@@ -29,12 +29,8 @@ impl Task {
         Ok(Self { handle, client: client.clone() })
     }
 
-    pub(super) fn is_finished(&self) -> bool {
-        self.handle.is_finished()
-    }
-
-    pub(super) fn abort(&self) {
-        self.handle.abort();
+    pub(super) fn abort_handle(&self) -> AbortHandle {
+        self.handle.abort_handle()
     }
 }
 
@@ -48,7 +44,7 @@ impl Future for Task {
 
 impl Drop for Task {
     fn drop(&mut self) {
-        self.abort();
+        self.handle.abort();
         // An aborted I/O task leaves behind the task that refreshes credentials. `quit` would end
         // that one only while it sleeps, and not while it calls the provider.
         self.client.inner().as_ref().abort_credential_refresh_task();

@@ -1,5 +1,7 @@
 //! URLs that belong to separate clusters are refused.
 
+use std::assert_matches;
+
 use quorumlock::NodeState;
 use tokio::time::timeout;
 
@@ -27,7 +29,7 @@ async fn connect_refuses_two_clusters() {
         }
     };
     let error = timeout(LIMIT, refusal).await.unwrap();
-    assert!(matches!(error, ConnectError::Unfit { .. }), "{error}");
+    assert_matches!(error, ConnectError::Unfit { .. }, "{error}");
     assert!(error.to_string().contains(REFUSAL), "{error}");
 }
 

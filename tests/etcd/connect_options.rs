@@ -1,5 +1,7 @@
 //! `Etcd::connect_with`, with its `http://` URLs and `ConnectOptions`.
 
+use std::assert_matches;
+
 use quorumlock::etcd::{
     Etcd,
     etcd_client::{ConnectOptions, Permission, PermissionType},
@@ -80,7 +82,7 @@ async fn valid_credentials_work_and_invalid_ones_fail_fast() {
     ] {
         let began = Instant::now();
         let error = refused(&[&url]).await;
-        assert!(matches!(error, ConnectError::Unfit { .. }), "{error}");
+        assert_matches!(error, ConnectError::Unfit { .. }, "{error}");
         assert!(began.elapsed() < MS(4_000), "retried until the connect timeout");
         assert!(error.to_string().contains(cause), "{error}");
     }

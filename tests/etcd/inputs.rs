@@ -1,5 +1,7 @@
 //! Input validation.
 
+use std::assert_matches;
+
 use quorumlock::{AcquireError, OnceError, OptionsError};
 
 use super::*;
@@ -20,15 +22,15 @@ async fn invalid_options_send_no_request() {
     etcds.freeze(0);
     let long = "x".repeat(1_025);
     for name in ["", &long] {
-        assert!(matches!(locker.acquire(name).await, Err(AcquireError::Options(_))));
+        assert_matches!(locker.acquire(name).await, Err(AcquireError::Options(_)));
     }
     for ttl in [MS(0), MS(1), MS(60_001)] {
         let error =
             locker.with_options(LockOptions::new().ttl(ttl)).acquire("r").await.unwrap_err();
-        assert!(matches!(error, AcquireError::Options(_)), "{error}");
+        assert_matches!(error, AcquireError::Options(_), "{error}");
     }
     let per = locker.once_per("r", MS(4_999), async |_| Ok::<_, ()>(())).await;
     let Err(OnceError::Acquire(AcquireError::Options(error))) = per else { panic!("{per:?}") };
-    assert!(matches!(error, OptionsError::TooShort { .. }), "{error}");
+    assert_matches!(error, OptionsError::TooShort { .. }, "{error}");
     assert!(locker.once("r", MS(0), async |_| Ok::<_, ()>(())).await.is_err());
 }

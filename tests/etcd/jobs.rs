@@ -1,6 +1,6 @@
 //! Scoped locks, run-once jobs and leader election.
 
-use std::{future::pending, time::Duration};
+use std::{assert_matches, future::pending, time::Duration};
 
 use quorumlock::{FencedGuard, Once, OnceError, RunError};
 use tokio::time::timeout;
@@ -57,7 +57,7 @@ async fn job_that_lost_its_lock_leaves_no_completion_record() {
         delete_key(&mut client).await;
         Ok::<_, ()>(7)
     });
-    assert!(matches!(done.await, Err(OnceError::NotRemembered { value: 7, .. })));
+    assert_matches!(done.await, Err(OnceError::NotRemembered { value: 7, .. }));
     wait_until_clean(&mut client).await;
     assert_eq!(locker.once("r", HOUR, async |_| Ok::<_, ()>(8)).await, Ok(Once::Ran(8)));
 }
@@ -115,7 +115,7 @@ async fn job_does_not_start_if_the_ownership_check_fails() {
         if !is_deleted_in_time {
             return Err("the key was deleted too late".to_owned());
         }
-        assert!(matches!(result, Err(OnceError::Acquire(_))), "{result:?}");
+        assert_matches!(result, Err(OnceError::Acquire(_)));
         Ok(())
     })
     .await;

@@ -1,8 +1,11 @@
 //! Mutual exclusion, waiter ordering and cleanup.
 
-use std::sync::{
-    Arc, Mutex,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    assert_matches,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use futures::FutureExt;
@@ -274,7 +277,7 @@ async fn refused_resume_writes_nothing() {
         let (rival, before) = (connect(&etcds).await, revision().await);
         let impatient = rival.with_options(LockOptions::new().wait_timeout(MS(0)));
         let error = impatient.resume(&ticket).await.unwrap_err();
-        assert!(matches!(error, ResumeError::Acquire(AcquireError::Contended(_))), "{error}");
+        assert_matches!(error, ResumeError::Acquire(AcquireError::Contended(_)), "{error}");
         rival.shutdown().await;
         let writes = revision().await - before;
         if writes == 0 { Ok(()) } else { Err(format!("{writes} new revisions")) }

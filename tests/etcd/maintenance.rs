@@ -1,5 +1,7 @@
 //! A full database, a learner, and enabling authentication while clients run.
 
+use std::assert_matches;
+
 use quorumlock::{
     LockerBuilder, NodeState,
     etcd::{
@@ -47,7 +49,7 @@ async fn full_database_is_reported_until_the_alarm_is_disarmed() {
     eventually("the alarm", LIMIT, || !locker.is_ready());
     let late = connect(&etcds).await;
     let state = late.nodes().remove(0).state;
-    assert!(matches!(&state, NodeState::Unwritable { why } if why.contains("NOSPACE")), "{state}");
+    assert_matches!(&state, NodeState::Unwritable { why } if why.contains("NOSPACE"), "{state}");
     assert!(late.diagnose().await[0].problems.concat().contains("alarm disarm"));
     make_room(&mut client).await;
     eventually("the recovery", LIMIT, || locker.is_ready() && late.is_ready());

@@ -1,5 +1,7 @@
 //! Extension, forced release, listing, status and shutdown, where they depend on how etcd works.
 
+use std::assert_matches;
+
 use quorumlock::{
     ExtendError, OptionsError,
     etcd::etcd_client::{PutOptions, Txn, TxnOp},
@@ -15,7 +17,7 @@ async fn extend_is_limited_to_the_lease_ttl_and_checks_the_key() {
     let mut guard = connect(&etcds).await.acquire("r").await.unwrap();
     guard.extend(MS(10_000)).await.unwrap();
     let error = guard.extend(MS(10_001)).await.unwrap_err();
-    assert!(matches!(error, ExtendError::Options(OptionsError::Unsupported { .. })), "{error}");
+    assert_matches!(error, ExtendError::Options(OptionsError::Unsupported { .. }), "{error}");
     delete_key(&mut observer(&etcds).await).await;
     assert!(guard.extend(MS(10_000)).await.unwrap_err().is_lost());
 }

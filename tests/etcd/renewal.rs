@@ -1,5 +1,7 @@
 //! A keep-alive counts only for the TTL in its reply, and only after a read of the key in the same Raft term.
 
+use std::assert_matches;
+
 use quorumlock::ExtendError;
 use tokio::time::timeout;
 
@@ -94,7 +96,7 @@ async fn keep_alive_counts_for_the_ttl_in_its_reply() {
     let mut guard = locker.with_options(renewed_often()).acquire("r").await.unwrap();
     let granted = guard.remaining();
     let error = guard.extend(MS(60_000)).await.unwrap_err();
-    assert!(matches!(error, ExtendError::Inconclusive { .. }), "{error}");
+    assert_matches!(error, ExtendError::Inconclusive { .. }, "{error}");
     timeout(LIMIT, guard.at_risk()).await.unwrap();
     assert!(guard.remaining() <= granted, "{guard:?}");
 

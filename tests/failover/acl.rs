@@ -1,5 +1,7 @@
 //! The ACL lines in `docs/backends/sentinel-cluster.md` grant every permission that the client uses.
 
+use std::assert_matches;
+
 use quorumlock::{NodeState, Once};
 use tokio::time::timeout;
 
@@ -41,8 +43,8 @@ async fn assert_permitted(url: &str, master: &Server, servers: &[Server], user: 
         .await
         .unwrap();
     let once = async || client.once("job", LIMIT, async |_| Ok::<(), ()>(())).await.unwrap();
-    assert!(matches!(once().await, Once::Ran(())));
-    assert!(matches!(once().await, Once::AlreadyRan));
+    assert_matches!(once().await, Once::Ran(()));
+    assert_matches!(once().await, Once::AlreadyRan);
 
     // Scripts are reloaded, and requests on the old connection are cancelled, with other commands.
     master.ok(&["SCRIPT", "FLUSH"]);

@@ -1,6 +1,6 @@
 //! A Cluster URL with `shards`. Each of the three masters stores the shard with its index.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use quorumlock::{AcquireError, ConnectError, LockGuard, Locker, LockerBuilder, OptionsError};
 use tokio::time::{Instant, timeout};
@@ -177,7 +177,7 @@ async fn marker_of_another_layout_stops_the_client_and_ends_its_locks() {
     }
 
     let error = client.acquire(&name_on(2, "free")).await.unwrap_err();
-    assert!(matches!(error, AcquireError::Options(OptionsError::Layout(_))), "{error}");
+    assert_matches!(error, AcquireError::Options(OptionsError::Layout(_)), "{error}");
     assert!(!client.is_ready());
 }
 
@@ -205,7 +205,7 @@ async fn vote_from_before_a_layout_conflict_grants_no_lock() {
     timeout(LIMIT, held[0].lost()).await.unwrap();
 
     let error = call.await.unwrap_err();
-    assert!(matches!(error, AcquireError::Options(OptionsError::Layout(_))), "{error}");
+    assert_matches!(error, AcquireError::Options(OptionsError::Layout(_)), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,6 +1,9 @@
 //! Failover behind one address, such as a primary endpoint or a Kubernetes service.
 
-use std::time::{Duration, Instant};
+use std::{
+    assert_matches,
+    time::{Duration, Instant},
+};
 
 use quorumlock::{ConnectError, LockOptions, Locker};
 use tokio::time::sleep;
@@ -113,7 +116,7 @@ async fn connect_retries_a_replica_until_its_timeout() {
     // A node that has not been inspected by the timeout counts as connected.
     let error = single(provider.url()).connect_timeout(HALF_TTL).connect().await.unwrap_err();
     assert!(started.elapsed() >= HALF_TTL, "{:?}", started.elapsed());
-    assert!(matches!(error, ConnectError::Unfit { .. }), "{error:?}");
+    assert_matches!(error, ConnectError::Unfit { .. });
     assert!(error.to_string().contains("replica"), "{error}");
 }
 

@@ -1,6 +1,6 @@
 //! Services whose `run_id` does not identify a server process.
 
-use std::time::Instant;
+use std::{assert_matches, time::Instant};
 
 use quorumlock::{ConnectError, Locker};
 
@@ -22,7 +22,7 @@ const UNUSABLE_RUN_IDS: [Quirk; 3] = [
 
 async fn assert_opt_in_required(server: &Server, url: &str) {
     let error = connect_error(single(url)).await;
-    assert!(matches!(error, ConnectError::Unfit { .. }), "{error:?}");
+    assert_matches!(error, ConnectError::Unfit { .. });
     assert!(error.to_string().contains("serverless()"), "{error}");
     assert_eq!(server.info("persistence")["rdb_changes_since_last_save"], "0");
 }
@@ -93,7 +93,7 @@ async fn opt_in_is_rejected_for_a_quorum_and_for_sentinel() {
     let sentinel = format!("redis-sentinel://{}?sentinelServiceName=m", nodes[0].address());
     for builder in [builder().nodes(nodes.iter().map(Provider::url)), single(sentinel)] {
         let error = connect_error(builder.serverless()).await;
-        assert!(matches!(error, ConnectError::Config(_)), "{error:?}");
+        assert_matches!(error, ConnectError::Config(_));
     }
     assert!(nodes.iter().all(|node| node.connections() == 0));
 }

@@ -1,6 +1,6 @@
 //! TLS on data and discovery connections.
 
-use std::{env, fs, sync::Arc};
+use std::{assert_matches, env, fs, sync::Arc};
 
 use quorumlock::{
     ConnectError, FenceConnection, Locker, LockerBuilder, TlsOptions,
@@ -133,7 +133,7 @@ impl TlsServer {
 
 async fn certificate_error(builder: LockerBuilder) -> String {
     let error = connect_error(builder).await;
-    assert!(matches!(error, ConnectError::Unfit { .. } | ConnectError::NoQuorum { .. }), "{error}");
+    assert_matches!(error, ConnectError::Unfit { .. } | ConnectError::NoQuorum { .. }, "{error}");
     assert!(error.to_string().to_lowercase().contains("certificate"), "{error}");
     error.to_string()
 }
@@ -235,7 +235,7 @@ async fn invalid_tls_options_fail_before_connecting() {
     ] {
         let url = format!("{scheme}://{}", server.addr());
         let error = connect_error(single(url).tls(options)).await;
-        assert!(matches!(error, ConnectError::Config(_)), "{case}: {error:?}");
+        assert_matches!(error, ConnectError::Config(_), "{case}: {error:?}");
     }
     assert_eq!(server.total_connections(), 0);
 }
@@ -359,7 +359,7 @@ async fn advice_for_a_cluster_or_a_sentinel_keeps_tls() {
         [(&cluster, "", ""), (&cluster, "/12", ""), (&sentinel, "", "?sentinelServiceName=m")]
     {
         let error = client(server.url() + database).connect().await.unwrap_err();
-        assert!(matches!(error, ConnectError::Unfit { .. }), "{error}");
+        assert_matches!(error, ConnectError::Unfit { .. }, "{error}");
         let scheme = advised_scheme(&error.to_string()).to_owned();
         assert_locks_work(client(format!("{scheme}://127.0.0.1:{}{query}", server.port))).await;
     }

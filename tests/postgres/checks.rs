@@ -1,6 +1,6 @@
 //! Fence checks in sequential transactions.
 
-use std::error::Error;
+use std::{assert_matches, error::Error};
 
 use quorumlock::{
     FencingToken,
@@ -17,7 +17,7 @@ fn assert_stale(checked: Result<(), CheckError>, presented: FencingToken, newest
     let error = checked.expect_err("a refusal");
     assert!(error.is_stale() && !error.is_retryable(), "{error:?}");
     let expected = StaleToken { presented, newest };
-    assert!(matches!(error, CheckError::Stale(stale) if stale == expected), "{error:?}");
+    assert_matches!(error, CheckError::Stale(stale) if stale == expected);
 }
 
 #[tokio::test]
@@ -100,7 +100,7 @@ async fn invalid_token_is_rejected_without_aborting_the_transaction() {
     let transaction = client.transaction().await.unwrap();
     for number in [1 << 53, u64::MAX] {
         let error = check(&transaction, "a", token(number)).await.unwrap_err();
-        assert!(matches!(error, CheckError::TooLarge { presented } if presented == token(number)));
+        assert_matches!(error, CheckError::TooLarge { presented } if presented == token(number));
         assert!(!error.is_stale() && !error.is_retryable());
     }
     check(&transaction, "a", token(1)).await.unwrap();
@@ -128,7 +128,7 @@ async fn without_the_table_no_token_is_accepted() {
     let mut client = server.connect().await;
     let transaction = client.transaction().await.unwrap();
     let error = check(&transaction, "a", token(1)).await.unwrap_err();
-    assert!(matches!(error, CheckError::Database(_)), "{error:?}");
+    assert_matches!(error, CheckError::Database(_));
     assert!(!error.is_stale() && !error.is_retryable());
     assert!(error.source().unwrap().to_string().contains("db error"), "{error:?}");
 }
@@ -143,5 +143,5 @@ async fn check_fails_if_a_trigger_discards_the_row() {
     client.batch_execute(swallow).await.unwrap();
     let transaction = client.transaction().await.unwrap();
     let error = check(&transaction, "a", token(1)).await.unwrap_err();
-    assert!(matches!(error, CheckError::NotRecorded), "{error:?}");
+    assert_matches!(error, CheckError::NotRecorded);
 }

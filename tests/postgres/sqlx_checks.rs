@@ -1,5 +1,7 @@
 //! Fence checks through sqlx.
 
+use std::assert_matches;
+
 use quorumlock::{
     FencingToken,
     fenced::{
@@ -35,7 +37,7 @@ async fn sqlx_and_tokio_postgres_share_the_fence() {
 
     let error = commit(&pool, RESOURCE, 33).await.unwrap_err();
     let expected = StaleToken { presented: token(33), newest: token(34) };
-    assert!(matches!(error, CheckError::Stale(stale) if stale == expected), "{error:?}");
+    assert_matches!(error, CheckError::Stale(stale) if stale == expected);
     assert!(error.is_stale() && !error.is_retryable());
     commit(&pool, "other", 0).await.unwrap();
     commit(&pool, RESOURCE, FencingToken::MAX.get()).await.unwrap();

@@ -1,5 +1,7 @@
 //! Background releases, sweeps and shutdown.
 
+use std::assert_matches;
+
 use futures::future::join_all;
 use quorumlock::{LockOptions, Once, RunError, sim::SimCluster};
 use rand::{SeedableRng, rngs::StdRng};
@@ -135,5 +137,5 @@ async fn work_is_not_skipped_behind_a_stalled_release() {
     model.state().failing = Some(("/lock/", Fault::SlowRequest(HOUR)));
     drop(guards);
     let result = locker.try_run("19", async |_| Ok::<(), RunError>(())).await;
-    assert!(matches!(result, Err(RunError::Acquire(_))), "{result:?}");
+    assert_matches!(result, Err(RunError::Acquire(_)));
 }

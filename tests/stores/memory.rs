@@ -1,6 +1,7 @@
 //! `memory://`.
 
 use std::{
+    assert_matches,
     ops::Range,
     sync::{
         Arc,
@@ -126,7 +127,7 @@ async fn each_open_is_separate_and_tokens_survive_it() {
 #[tokio::test]
 async fn invalid_settings_are_refused() {
     for url in ["memory://name", "memory://,memory://", "memory://,redis://a"] {
-        assert!(matches!(Locker::open(url).await, Err(ConnectError::Config(_))), "{url}");
+        assert_matches!(Locker::open(url).await, Err(ConnectError::Config(_)), "{url}");
     }
     let builder = || Locker::builder().store(MemoryStore::new());
     for builder in [
@@ -134,7 +135,7 @@ async fn invalid_settings_are_refused() {
         builder().raw_lock_keys(),
         builder().key_prefix("x".repeat(257)),
     ] {
-        assert!(matches!(builder.connect().await, Err(ConnectError::Options(_))));
+        assert_matches!(builder.connect().await, Err(ConnectError::Options(_)));
     }
 }
 

@@ -1,6 +1,6 @@
 //! The load of a client on a failing store, the calls that are never delayed, and the client's health.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use futures::{
     StreamExt,
@@ -300,7 +300,7 @@ async fn idle_client_recovers_from_unanswered_scratch_writes() {
     model.state().failing = Some(("", Fault::LoseReply));
     let locker = patient(&model, MINUTE).await;
     sleep(SECS(5)).await;
-    assert!(matches!(locker.nodes()[0].state, NodeState::Unwritable { .. }), "{locker:?}");
+    assert_matches!(locker.nodes()[0].state, NodeState::Unwritable { .. }, "{locker:?}");
     model.state().failing = None;
     sleep(SECS(3)).await;
     assert!(locker.is_ready());
@@ -382,7 +382,7 @@ async fn rejected_completion_record_is_retried_at_a_falling_rate() {
         calls
     };
     let (result, calls) = join(job, outage).await;
-    assert!(matches!(result, Ok(Once::Ran(()))), "{result:?}");
+    assert_matches!(result, Ok(Once::Ran(())));
     assert!(calls < 100, "{calls} calls");
 }
 

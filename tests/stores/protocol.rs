@@ -1,6 +1,6 @@
 //! The safety rules of the generic backend, each with the fault that needs it.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use futures::future::join;
 use quorumlock::{LockOptions, Locker, NodeState, OnceError, Schedule, sim::SimCluster};
@@ -157,7 +157,7 @@ async fn former_holder_writes_no_record() {
         force_release(&b, "job").await;
         Ok::<(), ()>(())
     };
-    assert!(matches!(a.once("job", HOUR, job).await, Err(OnceError::NotRemembered { .. })));
+    assert_matches!(a.once("job", HOUR, job).await, Err(OnceError::NotRemembered { .. }));
     assert_eq!(b.completions().await, Ok(vec![]));
 }
 
@@ -174,7 +174,7 @@ async fn record_read_after_the_validity_is_discarded() {
         sleep(MS(1_500)).await;
         b.once("job", HOUR, job).await.unwrap()
     };
-    assert!(matches!(join(a.once("job", HOUR, job), other).await.0, Err(OnceError::Acquire(_))));
+    assert_matches!(join(a.once("job", HOUR, job), other).await.0, Err(OnceError::Acquire(_)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,6 @@
 //! A new process cannot tell a new SQLite file from one that has replaced a file with held locks.
 
-use std::fs;
+use std::{assert_matches, fs};
 
 use quorumlock::{
     ConnectError, Locker, LockerBuilder, OptionsError,
@@ -106,7 +106,7 @@ async fn running_client_quarantines_a_table_that_0_2_0_has_marked_again() {
     running.probe(&Probe::default()).await.unwrap();
     run(&file, "REPLACE INTO quorumlock_entries VALUES (-7, x'ff00', NULL, x'', 0, 1 << 62)").await;
     let refusal = running.probe(&Probe::default()).await;
-    assert!(matches!(refusal, Err(StoreError::Quarantined(_))), "{refusal:?}");
+    assert_matches!(refusal, Err(StoreError::Quarantined(_)));
 }
 
 #[tokio::test]
@@ -140,10 +140,7 @@ async fn quarantine_is_no_longer_after_the_clock_is_set_back() {
     assert!(is_quarantined_for_a_new_client(&file).await);
     run(&file, "UPDATE quorumlock_entries SET ttl_ms = ttl_ms + 3600000").await;
     let refusal = SqliteStore::open(file.path()).probe(&Probe::default()).await;
-    assert!(
-        matches!(refusal, Err(StoreError::Quarantined(left)) if left <= SECS(10)),
-        "{refusal:?}"
-    );
+    assert_matches!(refusal, Err(StoreError::Quarantined(left)) if left <= SECS(10));
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! Tickets on a store that loses replies and writes.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use futures::future::join;
 use quorumlock::{DetachError, LockOptions, Locker, ResumeError, Ticket, sim::SimCluster};
@@ -76,7 +76,7 @@ async fn failed_resume_keeps_the_ticket() {
         let [a, b] = model.clients().await;
         let ticket = detach(&a).await;
         model.on_next_write("/lock/", fault);
-        assert!(matches!(impatient(&a).resume(&ticket).await, Err(ResumeError::Acquire(_))));
+        assert_matches!(impatient(&a).resume(&ticket).await, Err(ResumeError::Acquire(_)));
         sleep(3 * TTL).await;
         assert!(b.holder("x").await.unwrap().unwrap().remaining() <= HOUR - 3 * TTL);
         drop(b.resume(&ticket).await.unwrap());
@@ -107,7 +107,7 @@ async fn failed_detach_releases_the_lock() {
         let [a] = model.clients().await;
         let guard = a.acquire("x").await.unwrap();
         model.on_next_write("/lock/", fault);
-        assert!(matches!(guard.detach(HOUR).await, Err(DetachError::Unconfirmed(_))));
+        assert_matches!(guard.detach(HOUR).await, Err(DetachError::Unconfirmed(_)));
         for wait in [MS(100), TTL] {
             sleep(wait).await;
             assert_eq!(model.holder("x"), None, "{fault:?}");

@@ -327,6 +327,8 @@ impl<L: Renewable> Drop for Scheduler<L> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use tokio::runtime::Handle;
 
     use super::*;
@@ -352,6 +354,6 @@ mod tests {
 
         renewals.shut_down();
         assert!(lease.remaining().is_zero());
-        assert!(matches!(lease.loss().reason(), Some(Reason::ShutDown)));
+        assert_matches!(lease.loss().reason(), Some(Reason::ShutDown));
     }
 }

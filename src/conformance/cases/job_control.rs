@@ -1,6 +1,9 @@
 //! The status, pauses and triggers of scheduled jobs, and the records that they share with other jobs.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    assert_matches,
+    time::{Duration, SystemTime},
+};
 
 use tokio::{
     sync::mpsc,
@@ -68,14 +71,14 @@ async fn trigger_starts_only_its_own_job(cx: &Context) {
 
 async fn triggered_run_shows_in_the_status(cx: &Context) {
     let operator = cx.client().await;
-    assert!(matches!(operator.trigger_job("job").await, Err(JobError::Unknown { .. })));
+    assert_matches!(operator.trigger_job("job").await, Err(JobError::Unknown { .. }));
     let (_replica, mut runs) = deploy(cx, Schedule::every(1_000_000 * HOUR)).await;
     let new = status(&operator, |_| true).await;
     assert_eq!((new.schedule.as_deref(), &new.last_run), (Some("@every 1000000h"), &None));
     assert_eq!(new.next_run, Some(SystemTime::UNIX_EPOCH + 1_000_000 * HOUR));
 
     let inspector = cx.builder().inspect_only().connect().await.unwrap();
-    assert!(matches!(inspector.pause_job("job").await, Err(JobError::Acquire(_))));
+    assert_matches!(inspector.pause_job("job").await, Err(JobError::Acquire(_)));
     assert_eq!(operator.trigger_job("job").await, Ok(true));
     timeout(LIMIT, runs.recv()).await.unwrap();
     let failed = status(&inspector, |job| job.last_error.is_some()).await;

@@ -1,6 +1,7 @@
 //! The contract of the backend interface: acquisition, leases and names.
 
 use std::{
+    assert_matches,
     cell::{Cell, RefCell},
     pin::pin,
     thread,
@@ -165,7 +166,7 @@ async fn extend_outlasts_the_original_expiry(cx: &Context) {
     if cx.can_extend_beyond_ttl {
         longer.unwrap();
     } else {
-        assert!(matches!(longer, Err(ExtendError::Options(_))), "{longer:?}");
+        assert_matches!(longer, Err(ExtendError::Options(_)));
     }
     guard.release().await.unwrap();
 }
@@ -221,7 +222,7 @@ async fn invalid_names_are_rejected(cx: &Context) {
             locker.holder(name).await.unwrap_err(),
             locker.delete_completion(name).await.unwrap_err(),
         ] {
-            assert!(matches!(error, AcquireError::Options(_)), "{error}");
+            assert_matches!(error, AcquireError::Options(_), "{error}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Detaching and resuming locks.
 
-use std::{pin::pin, time::Duration};
+use std::{assert_matches, pin::pin, time::Duration};
 
 use futures::future::join_all;
 use tokio::time::timeout;
@@ -71,7 +71,7 @@ async fn one_of_several_receivers_resumes(cx: &Context) {
     let guard = a.resume(&ticket).await.unwrap();
     let impatient = b.with_options(LockOptions::new().wait_timeout(Duration::ZERO));
     let error = impatient.resume(&ticket).await.unwrap_err();
-    assert!(matches!(&error, ResumeError::Acquire(error) if error.is_contended()), "{error}");
+    assert_matches!(&error, ResumeError::Acquire(error) if error.is_contended(), "{error}");
     let again = guard.detach(HOUR).await.unwrap();
     assert_eq!(b.resume(&ticket).await.unwrap_err(), ResumeError::Gone);
     b.resume(&again).await.unwrap().release().await.unwrap();
@@ -102,7 +102,7 @@ async fn invalid_or_lost_detach_fails(cx: &Context) {
     let (a, b) = cx.long_ttl_pair().await;
     for keep_for in [Duration::ZERO, 31 * 24 * HOUR] {
         let guard = a.acquire("lock").await.unwrap();
-        assert!(matches!(guard.detach(keep_for).await, Err(DetachError::Options(_))));
+        assert_matches!(guard.detach(keep_for).await, Err(DetachError::Options(_)));
     }
     let guard = a.acquire("lock").await.unwrap();
     // Leaves time for the votes of all nodes.

@@ -1,6 +1,6 @@
 //! `quorumlock fleet reset`.
 
-use std::{future::poll_fn, task::Poll, time::Duration};
+use std::{assert_matches, future::poll_fn, task::Poll, time::Duration};
 
 use quorumlock::{Locker, LockerBuilder, NodeState, Once, internal::ResetError};
 use tokio::time::{Instant, sleep, timeout};
@@ -76,7 +76,7 @@ async fn reset_adds_nodes() {
     let _outcome = run_job(&fleet.urls()[..2]).await;
     assert!(fleet[0].get(MARKER).unwrap().contains("longest_ttl_ms: 2000"));
     let partial = builder(&fleet.urls()[1..]).prepare_reset(builder(&fleet.urls()[1..])).await;
-    assert!(matches!(partial, Err(ResetError::UnlistedNodes { .. })), "{partial:?}");
+    assert_matches!(partial, Err(ResetError::UnlistedNodes { .. }));
     assert_reset(&fleet, &["--yes"], 0, "waiting 2.0s");
     assert_eq!(run_job(&fleet.urls()).await, Once::AlreadyRan);
     fleet[2].kill();
@@ -94,10 +94,10 @@ async fn reset_refuses_a_fleet_that_is_in_use() {
         let prepare = || builder().prepare_reset(builder());
         let plans = (prepare().await.unwrap(), prepare().await.unwrap());
         let guard = locker.acquire_fenced("a").await.unwrap();
-        assert!(matches!(prepare().await, Err(ResetError::Held { .. })));
-        assert!(matches!(plans.0.apply().await, Err(ResetError::Held { .. })));
+        assert_matches!(prepare().await, Err(ResetError::Held { .. }));
+        assert_matches!(plans.0.apply().await, Err(ResetError::Held { .. }));
         guard.release().await.unwrap();
-        assert!(matches!(plans.1.apply().await, Err(ResetError::Changed { .. })));
+        assert_matches!(plans.1.apply().await, Err(ResetError::Changed { .. }));
         assert_eq!(fleet[0].get(MARKER), marker);
     }
 }
@@ -164,7 +164,7 @@ async fn retired_node_names_the_database_and_prefix_of_its_successors() {
         let stray = || builder(urls).key_prefix(prefix);
         stray().connect().await.unwrap().acquire("a").await.unwrap().release().await.unwrap();
         let error = builder(&old.urls()).prepare_reset(stray()).await.unwrap_err();
-        assert!(matches!(error, ResetError::Unconfirmed { .. }), "{error}");
+        assert_matches!(error, ResetError::Unconfirmed { .. }, "{error}");
         assert!(error.to_string().contains(&successors), "{error}");
     }
     drop(builder(&old.urls()).prepare_reset(current()).await.unwrap());
@@ -195,12 +195,12 @@ async fn interrupted_reset_is_repeated_with_the_same_lists() {
     // The last node accepts markers, but no job records.
     fleet[2].ok(&["ACL", "SETUSER", "default", "resetkeys", "~*:marker", "~*:max", "~*:waited"]);
     let interrupted = move_fleet(old, new).await;
-    assert!(matches!(interrupted, Err(ResetError::Node { .. })), "{interrupted:?}");
+    assert_matches!(interrupted, Err(ResetError::Node { .. }));
     fleet[2].ok(&["ACL", "SETUSER", "default", "allkeys"]);
     let refusal = builder(new).connect().await.unwrap_err().to_string();
     assert!(refusal.contains("repeat it with the same arguments"), "{refusal}");
     let partial = move_fleet(new, new).await;
-    assert!(matches!(partial, Err(ResetError::Unfinished { .. })), "{partial:?}");
+    assert_matches!(partial, Err(ResetError::Unfinished { .. }));
     move_fleet(old, new).await.unwrap();
     assert_eq!(run_job(new).await, Once::AlreadyRan);
 }
@@ -250,7 +250,7 @@ async fn reset_detects_a_lock_that_is_released_during_its_wait() {
             fleet[0].set_raw(MARKER, &watched, None);
         }
         let result = reset.await;
-        assert!(matches!(result, Err(ResetError::Changed { .. })), "{result:?}");
+        assert_matches!(result, Err(ResetError::Changed { .. }));
         lock_briefly().await;
     }
 }
@@ -272,7 +272,7 @@ async fn reset_does_not_overwrite_a_concurrent_change() {
     let changed = format!("{}\nof another reset", old[0].get(MARKER).unwrap());
     old[0].set_raw(MARKER, &changed, None);
     let result = reset.await;
-    assert!(matches!(result, Err(ResetError::Changed { .. })), "{result:?}");
+    assert_matches!(result, Err(ResetError::Changed { .. }));
     assert_eq!(old[0].get(MARKER), Some(changed));
 }
 

@@ -1,6 +1,6 @@
 //! Delayed, dropped and blocked connections.
 
-use std::sync::mpsc;
+use std::{assert_matches, sync::mpsc};
 
 use tokio::{runtime::Handle, time};
 
@@ -48,7 +48,7 @@ async fn validity_counts_from_before_the_request() {
     assert!(guard.remaining() < SECOND * 96 / 10, "{guard:?}");
     drop(guard);
     let late = locker.with_options(LockOptions::new().ttl(SECOND / 5)).try_acquire("a").await;
-    assert!(matches!(late, Err(AcquireError::ValidityUsedUp { .. })), "{late:?}");
+    assert_matches!(late, Err(AcquireError::ValidityUsedUp { .. }));
 }
 
 #[tokio::test]

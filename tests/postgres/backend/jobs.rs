@@ -1,5 +1,7 @@
 //! Job records.
 
+use std::assert_matches;
+
 use quorumlock::Schedule;
 
 use super::*;
@@ -10,7 +12,7 @@ async fn job_starts_only_under_its_lock_but_is_recorded_after_losing_it() {
     let lose_lock =
         async |_: &mut LockGuard| Ok::<String, ()>(server.sql("DELETE FROM quorumlock.locks"));
     let result = locker.once("job", HOUR, lose_lock).await;
-    assert!(matches!(result, Err(quorumlock::OnceError::Release { .. })), "{result:?}");
+    assert_matches!(result, Err(quorumlock::OnceError::Release { .. }));
     assert_eq!(run_once(&locker).await, Once::AlreadyRan);
 
     server.sql(
@@ -18,7 +20,7 @@ async fn job_starts_only_under_its_lock_but_is_recorded_after_losing_it() {
          CREATE TRIGGER expire BEFORE UPDATE ON quorumlock.locks FOR EACH ROW EXECUTE FUNCTION expire()",
     );
     let result = locker.once("other", HOUR, lose_lock).await;
-    assert!(matches!(result, Err(quorumlock::OnceError::Acquire(_))), "{result:?}");
+    assert_matches!(result, Err(quorumlock::OnceError::Acquire(_)));
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! Tokens, TTL limits, cleanup and load.
 
-use std::cell::Cell;
+use std::{assert_matches, cell::Cell};
 
 use quorumlock::{ExtendError, OptionsError};
 
@@ -38,9 +38,7 @@ async fn server_limits_the_ttl_and_never_shortens_or_revives_a_lease() {
     assert!(!error.is_retryable() && error.to_string().contains("max_ttl_ms"), "{error}");
     let mut guard = locker.acquire("a").await.unwrap();
     let expected = OptionsError::TtlExceedsDatabaseLimit { ttl: HOUR, max_ttl: 60 * SECOND };
-    assert!(
-        matches!(guard.extend(HOUR).await, Err(ExtendError::Options(error)) if error == expected)
-    );
+    assert_matches!(guard.extend(HOUR).await, Err(ExtendError::Options(error)) if error == expected);
     guard.extend(SECOND).await.unwrap();
     assert!(locker.holder("a").await.unwrap().unwrap().remaining() > SECOND);
 

@@ -1,6 +1,7 @@
 //! Node validation, connection errors and cleanup after a failed connect.
 
 use std::{
+    assert_matches,
     future::Future,
     io,
     pin::pin,
@@ -295,7 +296,7 @@ async fn cancelled_connect_leaves_no_connection() {
     assert_no_clients(&fleet);
     let accepted: Vec<u64> = fleet.iter().map(Server::total_connections).collect();
     // The cancellation may precede the first attempt on a frozen server.
-    assert!(matches!(accepted[..], [1, 0 | 1, 0 | 1]), "further connection attempts: {accepted:?}");
+    assert_matches!(accepted[..], [1, 0 | 1, 0 | 1], "further connection attempts: {accepted:?}");
 }
 
 #[tokio::test]

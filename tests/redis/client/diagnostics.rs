@@ -1,6 +1,6 @@
 //! Errors and warnings give actionable causes.
 
-use std::{sync::LazyLock, thread, time::Duration};
+use std::{assert_matches, sync::LazyLock, thread, time::Duration};
 
 use quorumlock::{AcquireError, LockOptions, Locker, ReleaseError, RunError};
 use tokio::{
@@ -57,7 +57,7 @@ fn handles_outliving_the_runtime_neither_panic_nor_hang() {
     second.block_on(async {
         let all = async {
             let error = released.release().await.unwrap_err();
-            assert!(matches!(error, ReleaseError::Unconfirmed { .. }), "{error}");
+            assert_matches!(error, ReleaseError::Unconfirmed { .. }, "{error}");
             let error = extended.extend(Duration::from_secs(20)).await.unwrap_err();
             assert!(!error.is_lost(), "{error}");
             let error = locker.acquire("d").await.unwrap_err();
@@ -140,7 +140,7 @@ async fn releasing_a_lost_lock_reports_node_replies() {
         sleep(Duration::from_millis(50)).await;
         assert!(fleet.iter().all(|server| !server.exists(&key("r"))), "set again, and lost");
         let error = guard.release().await.unwrap_err();
-        assert!(matches!(error, ReleaseError::Lost { .. }), "{error}");
+        assert_matches!(error, ReleaseError::Lost { .. }, "{error}");
         let text = error.to_string();
         assert!(text.contains("no such key"), "{text}");
         assert!(!text.contains("granted") && !text.contains("released"), "{text}");

@@ -1,6 +1,6 @@
 //! Invalid input is rejected with a specific error before any request is sent.
 
-use std::{error::Error, time::Duration};
+use std::{assert_matches, error::Error, time::Duration};
 
 use quorumlock::{
     AcquireError, ConnectError, ExtendError, LockOptions, Locker, LockerBuilder, OptionsError,
@@ -105,7 +105,7 @@ async fn errors_do_not_show_passwords() {
         "redis://alice:hunter2@a@127.0.0.1:port",
     ] {
         let error = Locker::open(url).await.unwrap_err();
-        assert!(matches!(error, ConnectError::Config(_)), "{url}: {error:?}");
+        assert_matches!(error, ConnectError::Config(_), "{url}: {error:?}");
         assert_keeps_secret(&all_text(&error));
     }
     let url = URL_WITH_PASSWORD;

@@ -1,6 +1,7 @@
 //! The settings of a `FenceConnection`. `tests/failover` has its faults.
 
 use std::{
+    assert_matches,
     convert::Infallible,
     future::ready,
     sync::{Arc, Mutex},
@@ -73,7 +74,7 @@ async fn error_of_a_script_keeps_its_text_and_the_connection() {
     for text in ["FUNDS too low", "MOVED_OUT tenant", "ASKED for too much"] {
         let error =
             Fence::of("a").run(&redis, &script, &[], &[text.as_bytes()], TOKEN).await.unwrap_err();
-        assert!(matches!(&error, WriteError::Redis(e) if e.details() == text), "{error:?}");
+        assert_matches!(&error, WriteError::Redis(e) if e.details() == text);
     }
     assert_eq!(server.total_connections(), 1);
 }

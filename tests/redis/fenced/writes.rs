@@ -1,6 +1,9 @@
 //! Fenced reads and writes on a real server.
 
-use std::time::{Duration, Instant};
+use std::{
+    assert_matches,
+    time::{Duration, Instant},
+};
 
 use proptest::{prelude::*, test_runner::TestRunner};
 use quorumlock::{
@@ -34,7 +37,7 @@ fn assert_stale<T: std::fmt::Debug>(written: Result<T, WriteError>, presented: u
     let error = written.expect_err("a refusal");
     assert!(error.is_stale(), "{error:?}");
     let expected = StaleToken { presented: token(presented), newest: token(newest) };
-    assert!(matches!(error, WriteError::Stale(stale) if stale == expected), "{error:?}");
+    assert_matches!(error, WriteError::Stale(stale) if stale == expected);
 }
 
 /// Snapshots all keys with `DUMP` to detect any write.
@@ -66,7 +69,7 @@ async fn invalid_token_is_not_sent() {
     let client = client(&server.url());
     for number in [1 << 53, u64::MAX] {
         let error = Fence::of("a").set(&client, "a", "x", token(number)).await.unwrap_err();
-        assert!(matches!(error, WriteError::TooLarge { presented } if presented == token(number)));
+        assert_matches!(error, WriteError::TooLarge { presented } if presented == token(number));
     }
     assert_eq!(server.keys(), [""; 0]);
 }
@@ -104,7 +107,7 @@ async fn corrupt_fence_rejects_writes() {
     for (type_name, add) in [("list", "RPUSH"), ("set", "SADD")] {
         server.command(&[add, FENCE, "1"]).into_int();
         for error in refused(&server, &client, &fence).await {
-            assert!(matches!(&error, WriteError::BadFence { found, .. } if found == type_name));
+            assert_matches!(&error, WriteError::BadFence { found, .. } if found == type_name);
         }
         server.del(FENCE);
     }
@@ -148,7 +151,7 @@ async fn fenced_write_cannot_target_the_fence_key() {
         fence.run(&client, &script, &["a", FENCE], &[], token(34)).await.map(drop),
     ] {
         let error = written.unwrap_err();
-        assert!(matches!(&error, WriteError::IsFence { key } if key == FENCE), "{error:?}");
+        assert_matches!(&error, WriteError::IsFence { key } if key == FENCE);
     }
     assert_eq!(server.keys(), [""; 0]);
 }
@@ -252,7 +255,7 @@ async fn a_script_that_fails_leaves_the_fence_raised() {
     for (number, lua) in (34..).zip(scripts) {
         let ran = fence.run(&client, &FencedScript::new(lua), &["a"], &[], token(number)).await;
         let error = ran.unwrap_err();
-        assert!(matches!(error, WriteError::Redis(_)), "{lua}: {error:?}");
+        assert_matches!(error, WriteError::Redis(_), "{lua}: {error:?}");
         assert_stale(fence.set(&client, "a", "late", token(number - 1)).await, number - 1, number);
         assert_eq!(server.get("a").as_deref(), Some("half"));
     }
@@ -273,7 +276,7 @@ async fn script_source_works_with_other_clients() {
     assert_eq!(server.get("a").as_deref(), Some("5"));
     let failing = FencedScript::new("return redis.error_reply('MINE over')");
     let reply = server.command(&["EVAL", failing.text(), "1", FENCE, "34"]);
-    assert!(matches!(&reply, Reply::Error(error) if error.contains("MINE")), "{reply:?}");
+    assert_matches!(&reply, Reply::Error(error) if error.contains("MINE"));
 }
 
 // The server computes the digests that EVALSHA is called with.
@@ -306,7 +309,7 @@ async fn out_of_memory_leaves_value_and_fence_unchanged() {
     fence.hset(&client, "{a}:h", "f", "x", token(33)).await.unwrap();
     server.command(&["CONFIG", "SET", "maxmemory", "1"]);
     for error in refused(&server, &client, &fence).await {
-        assert!(matches!(&error, WriteError::Redis(e) if e.details().contains("OOM")), "{error:?}");
+        assert_matches!(&error, WriteError::Redis(e) if e.details().contains("OOM"));
     }
 }
 
@@ -402,7 +405,7 @@ async fn lost_reply_is_not_reported_as_a_stale_token() {
 
     proxy.drop_replies();
     let error = fence.set(&client, "a", "y", token(34)).await.unwrap_err();
-    assert!(matches!(error, WriteError::Redis(_)), "{error:?}");
+    assert_matches!(error, WriteError::Redis(_));
     eventually("the fence", LIMIT, || server.get(FENCE).as_deref() == Some("34"));
 }
 
@@ -435,7 +438,7 @@ async fn missing_fence_is_an_error_if_the_server_can_evict_it() {
     server.del(FENCE);
     let before = everything(&server);
     let error = fence.set(&client, "a", "stale", token(1)).await.unwrap_err();
-    assert!(matches!(error, WriteError::MayBeEvicted { .. }), "{error:?}");
+    assert_matches!(error, WriteError::MayBeEvicted { .. });
     assert!(error.to_string().contains("maxmemory-policy allkeys-lru"), "{error}");
     assert_eq!(everything(&server), before);
 
@@ -453,5 +456,5 @@ async fn evicted_fence_is_an_error_although_the_server_reports_no_limit() {
     server.ok(&["CONFIG", "SET", "maxmemory", "0"]);
 
     let error = fence.set(&client, "a", "stale", token(1)).await.unwrap_err();
-    assert!(matches!(error, WriteError::MayBeEvicted { .. }), "{error:?}");
+    assert_matches!(error, WriteError::MayBeEvicted { .. });
 }

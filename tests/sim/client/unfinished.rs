@@ -1,6 +1,7 @@
 //! Work that returns after a loss, or panics, has not succeeded.
 
 use std::{
+    assert_matches,
     cell::{Cell, RefCell},
     future::Ready,
     time::SystemTime,
@@ -90,7 +91,7 @@ async fn scheduled_job_that_returns_late_is_retried_and_its_error_is_logged() {
             .await;
 
             let starts = starts.take();
-            assert!(matches!(starts[..], [first, retry] if first == retry), "{starts:?}");
+            assert_matches!(starts[..], [first, retry] if first == retry, "{starts:?}");
             let is_logged = logs.take().iter().any(|line| line.contains("the late cause"));
             assert_eq!(is_logged, late_result.is_err());
         }

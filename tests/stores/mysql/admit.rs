@@ -1,6 +1,6 @@
 //! `fleet admit` on MySQL.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use quorumlock::{LockerBuilder, internal::AdmitError, store::StoreError};
 
@@ -38,7 +38,7 @@ async fn long_quarantine_ends_once_short_locks_have_expired() {
 #[tokio::test(flavor = "multi_thread")]
 async fn healthy_server_and_long_lock_are_refused() {
     let server = MySql::start();
-    assert!(matches!(admit(&server).await, Err(AdmitError::Unsupported { .. })));
+    assert_matches!(admit(&server).await, Err(AdmitError::Unsupported { .. }));
     assert_eq!(server.sql("SHOW TABLES"), "");
 
     let locker = builder(&server)
@@ -51,7 +51,7 @@ async fn healthy_server_and_long_lock_are_refused() {
         .unwrap();
     let _ticket = locker.acquire("detached").await.unwrap().detach(HOUR).await.unwrap();
     let guard = locker.acquire("x").await.unwrap();
-    assert!(matches!(admit(&server).await, Err(AdmitError::Unsupported { .. })));
+    assert_matches!(admit(&server).await, Err(AdmitError::Unsupported { .. }));
 
     server.sql("UPDATE quorumlock_state SET server = ''");
     assert_eq!(admit(&server).await, Err(AdmitError::Held { lock: Some("x".into()), ttl: HOUR }));

@@ -1,6 +1,6 @@
 //! Concurrent calls that share a statement, and the limits on connections.
 
-use std::sync::Arc;
+use std::{assert_matches, sync::Arc};
 
 use futures::{FutureExt, future::join_all, poll};
 use quorumlock::store::{Entry, MySqlStore, Probe, Result, Store, StoreError};
@@ -133,7 +133,7 @@ async fn blocked_row_fails_only_its_own_write() {
     let before = counter(&server, "Com_stmt_execute");
 
     let mut results = join_all((0..32).map(|key| renew(&store, key))).await;
-    assert!(matches!(results.remove(0), Err(StoreError::Unwritable(_))));
+    assert_matches!(results.remove(0), Err(StoreError::Unwritable(_)));
     assert!(results.iter().all(|result| matches!(result, Ok(Some(_)))), "{results:?}");
     // The batch, and the blocked write.
     assert_eq!(counter(&server, "Com_stmt_execute") - before, 2);
@@ -152,7 +152,7 @@ async fn batch_makes_the_checks_of_an_unbatched_update() {
     server.sql("UPDATE quorumlock_state SET server = 'other'");
     for _ in 0..2 {
         let refusal = store.put("1", Some(1), &lock("b")).await;
-        assert!(matches!(refusal, Err(StoreError::Quarantined(_))), "{refusal:?}");
+        assert_matches!(refusal, Err(StoreError::Quarantined(_)));
     }
     renew(&store, 1).await.unwrap().unwrap();
 
@@ -245,7 +245,7 @@ async fn only_a_batch_without_effect_is_repeated() {
 
     on_update("SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1317");
     let (_, other) = tokio::join!(renew(&store, 0), renew(&store, 5));
-    assert!(matches!(other, Err(StoreError::Unavailable(_))), "{other:?}");
+    assert_matches!(other, Err(StoreError::Unavailable(_)));
     assert!(!is_written(5));
 }
 
@@ -256,7 +256,7 @@ async fn receipt_that_names_an_unwritten_row_is_an_unknown_outcome() {
     let _busy = keep_busy(&store).await;
     proxy.rewrite_once("BIT_OR(flag + 0)", "BIT_OR(       3)");
     let (_, absent) = tokio::join!(renew(&store, 0), renew(&store, "absent"));
-    assert!(matches!(absent, Err(StoreError::Unavailable(_))), "{absent:?}");
+    assert_matches!(absent, Err(StoreError::Unavailable(_)));
 }
 
 #[tokio::test]
@@ -284,7 +284,7 @@ async fn stuck_writes_leave_connections_for_holders() {
         block(&server, "SELECT * FROM quorumlock_entries WHERE name = '0' FOR UPDATE").await;
     let _records = park([0, 201].into_iter().map(|key| insert(key, record()))).await;
     let refusal = timeout(LIMIT, insert(202, record())).await.unwrap();
-    assert!(matches!(refusal, Err(StoreError::Unwritable(_))), "{refusal:?}");
+    assert_matches!(refusal, Err(StoreError::Unwritable(_)));
     renew(&store, 1).await.unwrap().unwrap();
 }
 
@@ -315,5 +315,5 @@ async fn write_whose_version_a_trigger_hides_is_an_unknown_outcome() {
         CREATE TRIGGER audited AFTER INSERT ON quorumlock_entries FOR EACH ROW INSERT INTO audit VALUES (1)",
     );
     let written = store(&server).put("new", None, &lock("a")).await;
-    assert!(matches!(written, Err(StoreError::Unavailable(_))), "{written:?}");
+    assert_matches!(written, Err(StoreError::Unavailable(_)));
 }

@@ -1,6 +1,6 @@
 //! Quarantines and leases on a clock that is set back, and the statement that ends a quarantine.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use quorumlock::store::{Entry, MySqlStore, Probe, Store, StoreError};
 use sqlx::{MySqlPool, mysql::MySqlPoolOptions};
@@ -148,7 +148,7 @@ async fn documented_statement_ends_one_quarantine() {
         change.map_or_else(|| server.restart(), |change| drop(server.sql(change)));
         if has_client {
             let probed = store(&server).probe(&probe).await;
-            assert!(matches!(probed, Err(StoreError::Quarantined(_))), "{probed:?}");
+            assert_matches!(probed, Err(StoreError::Quarantined(_)));
         }
         server.sql(&remedy);
         store(&server).probe(&probe).await.unwrap();

@@ -1,5 +1,7 @@
 //! Two writable servers behind a proxy. Circular replication stands in for Galera.
 
+use std::assert_matches;
+
 use quorumlock::store::{Entry, MySqlStore, Probe, Store, StoreError};
 use sqlx::mysql::MySqlPoolOptions;
 use tokio::{
@@ -55,14 +57,14 @@ async fn clients_follow_a_proxy_that_keeps_old_connections() {
 
     selected.send_replace(second.port());
     let adopted = open().probe(&Probe::default()).await;
-    assert!(matches!(adopted, Err(StoreError::Quarantined(_))), "{adopted:?}");
+    assert_matches!(adopted, Err(StoreError::Quarantined(_)));
     replicated();
     let expected = state(&second);
     for store in [&prober, &pooled] {
         let error = store.probe(&Probe::default()).await.unwrap_err();
         assert!(error.to_string().contains("another server"), "{error}");
         let health = store.probe(&Probe::default()).await;
-        assert!(matches!(health, Ok(_) | Err(StoreError::Quarantined(_))), "{health:?}");
+        assert_matches!(health, Ok(_) | Err(StoreError::Quarantined(_)));
     }
     writer.put("held", held, &lock).await.unwrap_err();
     assert!(writer.put("held", held, &lock).await.unwrap() > held, "the holder cannot renew");
@@ -79,7 +81,7 @@ async fn client_at_its_connection_limit_adopts_a_new_server() {
     limited.probe(&Probe::default()).await.unwrap();
     server.sql("UPDATE quorumlock_state SET server = 'other'");
     let probed = limited.probe(&Probe::default()).await;
-    assert!(matches!(probed, Err(StoreError::Quarantined(_))), "{probed:?}");
+    assert_matches!(probed, Err(StoreError::Quarantined(_)));
 }
 
 #[tokio::test]
@@ -92,7 +94,7 @@ async fn client_adopts_a_new_server_behind_a_proxy_that_queues_connections() {
     let fail_over = async || {
         server.sql("UPDATE quorumlock_state SET server = 'other'");
         let probed = timeout(LIMIT, limited.probe(&Probe::default())).await.unwrap();
-        assert!(matches!(probed, Err(StoreError::Quarantined(_))), "{probed:?}");
+        assert_matches!(probed, Err(StoreError::Quarantined(_)));
     };
     let serve_one = async {
         let (mut client, _) = listener.accept().await.unwrap();

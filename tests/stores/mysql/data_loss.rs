@@ -1,5 +1,7 @@
 //! A database that has lost its tables never passes for a new one, with default settings.
 
+use std::assert_matches;
+
 use quorumlock::{ConnectError, LockerBuilder, OptionsError, store::StoreError};
 use tokio::time::Instant;
 
@@ -82,7 +84,7 @@ async fn client_adopts_a_longer_max_ttl_once_per_quarantine_and_warns_once() {
     let recorded = || server.sql("SELECT longest_ttl_ms FROM quorumlock_state WHERE id = 1");
     server.sql(&format!("{lower_record}, server = ''"));
     let refusal = store.probe(&Probe::default()).await.unwrap_err();
-    assert!(matches!(refusal, StoreError::Quarantined(left) if left > SECS(30)), "{refusal}");
+    assert_matches!(refusal, StoreError::Quarantined(left) if left > SECS(30), "{refusal}");
     assert_eq!(recorded(), "60000");
 
     // So does `fleet admit`.

@@ -1,5 +1,7 @@
 //! Safe update mode, and the classification of error codes.
 
+use std::assert_matches;
+
 use quorumlock::{
     FencingToken, Locker,
     fenced::sqlx::mysql::{MIGRATION, check, exclude_writers},
@@ -70,7 +72,7 @@ async fn deletions_and_sweeps_are_retried_after_a_deadlock() {
         let version = store.put("deleted", None, &entry).await.unwrap().unwrap();
         fail_statements(&server, event, 1213, 100);
         let refused = store.delete("deleted", version).await;
-        assert!(matches!(refused, Err(StoreError::Unwritable(_))), "{event}: {refused:?}");
+        assert_matches!(refused, Err(StoreError::Unwritable(_)), "{event}: {refused:?}");
         fail_statements(&server, event, 1213, 2);
         assert!(store.delete("deleted", version).await.unwrap(), "{event}");
 
@@ -97,7 +99,7 @@ async fn error_codes_decide_between_retry_reconnection_and_refusal() {
     for code in [1524, 3955, 4150] {
         fail_insertions(&server, "quorumlock_entries", code, 1);
         let written = store.put("x", None, &entry).await;
-        assert!(matches!(written, Err(StoreError::Rejected(_))), "{code}: {written:?}");
+        assert_matches!(written, Err(StoreError::Rejected(_)), "{code}: {written:?}");
     }
     let session = async || {
         let query = sqlx::query_scalar::<_, i64>("SELECT CAST(CONNECTION_ID() AS SIGNED)");
@@ -110,7 +112,7 @@ async fn error_codes_decide_between_retry_reconnection_and_refusal() {
         // Each store discards connections at a limited rate.
         let (before, store) = (session().await, MySqlStore::from_pool(pool.clone()));
         let written = store.put("x", None, &entry).await;
-        assert!(matches!(written, Err(StoreError::Unavailable(_))), "{code}: {written:?}");
+        assert_matches!(written, Err(StoreError::Unavailable(_)), "{code}: {written:?}");
         assert_eq!(session().await != before, reconnects, "{code}");
     }
 }

@@ -1,5 +1,7 @@
 //! Crashes, failovers, replicas and sessions that block the tables.
 
+use std::assert_matches;
+
 use futures::{StreamExt, stream::FuturesUnordered};
 use quorumlock::{
     LockOptions, Locker, NodeState, ResumeError,
@@ -96,10 +98,7 @@ async fn writes_notice_a_crash_by_themselves() {
         // The first call may find a closed connection.
         store.get("held").await.ok();
         let refusal = store.put(key, expected, &lock("b")).await;
-        assert!(
-            matches!(refusal, Err(StoreError::Quarantined(left)) if left > SECS(30)),
-            "{refusal:?}"
-        );
+        assert_matches!(refusal, Err(StoreError::Quarantined(left)) if left > SECS(30));
         let previous =
             std::mem::replace(&mut generation, store.get("held").await.unwrap().unwrap().epoch);
         assert_ne!(previous, generation);
@@ -227,10 +226,7 @@ async fn restore_is_left_alone_and_starts_a_quarantine() {
     let mut longer = Probe::default();
     longer.longest_ttl = SECS(60);
     let refusal = store(&server).probe(&longer).await;
-    assert!(
-        matches!(refusal, Err(StoreError::Quarantined(left)) if left > SECS(30)),
-        "{refusal:?}"
-    );
+    assert_matches!(refusal, Err(StoreError::Quarantined(left)) if left > SECS(30));
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! Entries that are emptied or restored while the state row stays, and the marker that reveals it.
 
+use std::assert_matches;
+
 use quorumlock::store::StoreError;
 use tokio::time::sleep;
 
@@ -51,7 +53,7 @@ async fn emptied_entries_grant_nothing_to_a_running_or_new_client() {
             running.put("x", None, &lock("b")).await.map(drop),
         ];
         for refusal in refusals {
-            assert!(matches!(refusal, Err(StoreError::Quarantined(_))), "{loss}: {refusal:?}");
+            assert_matches!(refusal, Err(StoreError::Quarantined(_)), "{loss}: {refusal:?}");
         }
     }
 }
@@ -79,7 +81,7 @@ async fn restored_dump_grants_nothing_before_any_probe() {
         sleep(SECOND + MS(100)).await;
         server.load(&dump);
         let refusal = running.put(key, expected, &lock("b")).await;
-        assert!(matches!(refusal, Err(StoreError::Quarantined(_))), "{key}: {refusal:?}");
+        assert_matches!(refusal, Err(StoreError::Quarantined(_)), "{key}: {refusal:?}");
     }
 
     // The rest of a slow restore can still replace the state row, and with it the quarantine.
@@ -129,7 +131,7 @@ async fn introduction_keeps_tickets_and_needs_only_the_documented_privileges() {
 
     server.sql("DELETE FROM quorumlock_entries");
     let refusal = store(&server).probe(&Probe::default()).await;
-    assert!(matches!(refusal, Err(StoreError::Quarantined(_))), "{refusal:?}");
+    assert_matches!(refusal, Err(StoreError::Quarantined(_)));
 }
 
 #[tokio::test]
@@ -142,6 +144,6 @@ async fn renewal_with_another_holder_is_a_grant() {
     server.sql("UPDATE quorumlock_state SET server = 'other' WHERE id = 1");
     store.probe(&Probe::default()).await.unwrap_err();
     let refusal = store.put_renewal("x", second, &lock("c")).await;
-    assert!(matches!(refusal, Err(StoreError::Quarantined(_))), "{refusal:?}");
+    assert_matches!(refusal, Err(StoreError::Quarantined(_)));
     store.put_renewal("x", second, &lock("b")).await.unwrap().unwrap();
 }

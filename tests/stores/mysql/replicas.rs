@@ -1,6 +1,7 @@
 //! Connections that lead to a replica or to a demoted primary.
 
 use std::{
+    assert_matches,
     fmt::Debug,
     sync::{
         Arc,
@@ -134,7 +135,7 @@ async fn read_only_server_is_neither_read_nor_written() {
     assert_refused(store(&server).get("held").await, "read-only");
     assert_refused(store(&server).probe(&Probe::default()).await, "read-only");
     let write = store(&server).put("held", Some(held), &lock()).await;
-    assert!(matches!(write, Err(StoreError::Unwritable(_))), "{write:?}");
+    assert_matches!(write, Err(StoreError::Unwritable(_)));
 }
 
 #[tokio::test]

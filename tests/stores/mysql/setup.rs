@@ -1,6 +1,6 @@
 //! Installation, privileges, URLs and TLS.
 
-use std::fs;
+use std::{assert_matches, fs};
 
 use quorumlock::{
     ConnectError, Locker,
@@ -14,7 +14,7 @@ use crate::{sql, support::mysql::MySql};
 
 async fn refusal(url: &str) -> String {
     let error = Locker::open(url).await.unwrap_err();
-    assert!(matches!(error, ConnectError::Unfit { .. }), "{error}");
+    assert_matches!(error, ConnectError::Unfit { .. }, "{error}");
     error.to_string()
 }
 

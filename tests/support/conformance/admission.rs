@@ -1,6 +1,6 @@
 //! Admission markers, inspection and script loading.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use quorumlock::{
     Answer, NodeFailure, OwnerId,
@@ -121,8 +121,9 @@ pub async fn inspection_returns_server_info(world: &impl World) {
         let inspection =
             link.inspect(&FleetKeys::with_prefix(PREFIX), scope, SOON).await.expect("a reply");
         assert_eq!(inspection.run_id, link.id().run_id);
-        assert!(
-            matches!(inspection.server, Server::Redis(6.., _) | Server::Valkey(7.., _)),
+        assert_matches!(
+            inspection.server,
+            Server::Redis(6.., _) | Server::Valkey(7.., _),
             "{inspection:?}"
         );
         assert!(

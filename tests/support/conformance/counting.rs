@@ -1,5 +1,7 @@
 //! Fencing counters and batches.
 
+use std::assert_matches;
+
 use quorumlock::{
     Answer, FencingToken, NodeFailure, OwnerId,
     internal::{FleetKeys, InspectionScope, Key, Operation, Outcome},
@@ -146,15 +148,15 @@ pub async fn tokens_are_exact_and_stop_at_the_limit(world: &impl World) {
     assert_numbers(world, [Some(limit), Some(limit)]);
     // A duplicate that gets no token must not delete the lock.
     let refused = send(&link, acquire_fenced(owner)).await;
-    assert!(matches!(refused, Err(NodeFailure::Rejected { .. })), "{refused:?}");
+    assert_matches!(refused, Err(NodeFailure::Rejected { .. }));
     assert_eq!(send(&link, release(owner)).await, Ok(Answer::Done));
     let refused = send(&link, acquire_fenced(owner)).await;
-    assert!(matches!(refused, Err(NodeFailure::Rejected { .. })), "{refused:?}");
+    assert_matches!(refused, Err(NodeFailure::Rejected { .. }));
     assert_eq!(world.get(KEY), None);
     assert_numbers(world, [Some(limit), Some(limit)]);
     world.delete(FENCE);
     let refused = send(&link, acquire_fenced(owner)).await;
-    assert!(matches!(refused, Err(NodeFailure::Rejected { .. })), "{refused:?}");
+    assert_matches!(refused, Err(NodeFailure::Rejected { .. }));
     assert_eq!(world.get(KEY), None);
     assert_numbers(world, [None, Some(limit)]);
     // A counter below the limit still increments.
@@ -168,7 +170,7 @@ pub async fn corrupt_counter_prevents_a_grant(world: &impl World) {
         for garbage in ["", "x", "1x", "-1", "1.5", "9007199254740992", "inf", "nan"] {
             world.set(at, garbage, None);
             let refused = send(&link, acquire_fenced(owner)).await;
-            assert!(matches!(refused, Err(NodeFailure::Rejected { .. })), "{garbage}: {refused:?}");
+            assert_matches!(refused, Err(NodeFailure::Rejected { .. }), "{garbage}: {refused:?}");
             assert_eq!(world.get(KEY), None);
             // Lua's numbers cannot tell this max from the largest token, which allows no further one either.
             let is_rounded = at == MAX && garbage == "9007199254740992";
@@ -179,7 +181,7 @@ pub async fn corrupt_counter_prevents_a_grant(world: &impl World) {
         world.delete(at);
         world.set_list(at);
         let refused = send(&link, acquire_fenced(owner)).await;
-        assert!(matches!(refused, Err(NodeFailure::Rejected { .. })), "{refused:?}");
+        assert_matches!(refused, Err(NodeFailure::Rejected { .. }));
         assert_eq!(send(&link, release(owner)).await, Ok(Answer::Missing), "a release still works");
         world.delete(at);
     }
@@ -273,7 +275,7 @@ pub async fn batched_operations_run_in_order_and_fail_independently(world: &impl
     world.set(FENCE, "x", None);
     let all = vec![release(b), acquire_fenced(a), acquire(a, LONG)];
     let outcomes = link.call_batch(all, SOON).await.expect("a reply");
-    assert!(matches!(outcomes[1], Err(NodeFailure::Rejected { .. })), "{outcomes:?}");
+    assert_matches!(outcomes[1], Err(NodeFailure::Rejected { .. }), "{outcomes:?}");
     assert_eq!([&outcomes[0], &outcomes[2]], [&done(), &done()]);
 }
 

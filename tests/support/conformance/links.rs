@@ -1,6 +1,6 @@
 //! Request ordering, connection loss and cleanup.
 
-use std::{future::poll_fn, task::Poll};
+use std::{assert_matches, future::poll_fn, task::Poll};
 
 use futures::future::maybe_done;
 use quorumlock::{
@@ -121,7 +121,7 @@ pub async fn a_dead_server_is_unreachable(world: &impl World) {
     world.crash();
     let connected = tokio::time::timeout(SOON, world.node().connect(&[])).await;
     let failure = connected.expect("bounded by the node itself").err().expect("no link");
-    assert!(matches!(failure, NodeFailure::Unreachable { .. }), "{failure:?}");
+    assert_matches!(failure, NodeFailure::Unreachable { .. });
 }
 
 pub async fn a_closed_link_leaves_no_client(world: &impl World) {

@@ -1,6 +1,7 @@
 //! A Redis server under callgrind.
 
 use std::{
+    assert_matches,
     process::{Child, Stdio},
     thread,
     time::{Duration, Instant},
@@ -37,7 +38,7 @@ impl CountedServer {
         let mut server =
             Self { process: spawn(command), address: format!("127.0.0.1:{port}"), control: None };
         eventually("Redis to start under callgrind", TIMEOUT, || {
-            assert!(matches!(server.process.try_wait(), Ok(None)), "Redis exited under callgrind");
+            assert_matches!(server.process.try_wait(), Ok(None), "Redis exited under callgrind");
             server.control = Conn::open(&server.address, TIMEOUT).ok();
             server.control.is_some()
         });

@@ -104,7 +104,10 @@ impl RecentConnection {
 
 #[cfg(test)]
 mod tests {
-    use std::future::{pending, ready};
+    use std::{
+        assert_matches,
+        future::{pending, ready},
+    };
 
     use futures::FutureExt;
 
@@ -118,6 +121,6 @@ mod tests {
 
         let own = shared.get_or_open(ready(Err(NodeFailure::Overloaded { in_flight: 7 })));
         let opened = timeout(2 * WAIT_FOR_OPENER, own).await;
-        assert!(matches!(opened, Ok(Err(NodeFailure::Overloaded { in_flight: 7 }))));
+        assert_matches!(opened, Ok(Err(NodeFailure::Overloaded { in_flight: 7 })));
     }
 }

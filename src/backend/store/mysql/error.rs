@@ -151,6 +151,8 @@ pub(super) fn of_connection(error: Error) -> StoreError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -162,7 +164,7 @@ mod tests {
     fn login_without_rsa_names_both_remedies() {
         let cause = "RSA auth backend disabled; enable feature `mysql-rsa` or use TLS.";
         let error = of_connection(Error::Configuration(cause.into()));
-        assert!(matches!(&error, StoreError::Rejected(_)));
+        assert_matches!(&error, StoreError::Rejected(_));
         assert!(error.to_string().contains(login::REMEDY), "{error}");
     }
 }

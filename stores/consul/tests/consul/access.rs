@@ -1,5 +1,7 @@
 //! ACL tokens, HTTPS and the builder's validation.
 
+use std::assert_matches;
+
 use quorumlock::{
     Locker,
     store::{Locality, Probe, Store, StoreError},
@@ -77,7 +79,7 @@ async fn probe_and_acquisition_reject_the_same_tokens() {
         let store = builder.clone().build().unwrap();
         let put = store.put(&format!("app/lock/{name}"), None, &lock("a", HOUR)).await;
         for error in [store.probe(&Probe::default()).await.unwrap_err(), put.unwrap_err()] {
-            assert!(matches!(error, StoreError::Rejected(_)), "{error}");
+            assert_matches!(error, StoreError::Rejected(_), "{error}");
             assert!(error.to_string().contains(cause), "{error}");
             assert!(!format!("{error:?} {store:?} {builder:?}").contains(&token));
         }

@@ -1,6 +1,9 @@
 //! Wrong clocks, sessions that end early, and the limits of sessions.
 
-use std::time::{Duration, Instant};
+use std::{
+    assert_matches,
+    time::{Duration, Instant},
+};
 
 use quorumlock::{
     LockOptions,
@@ -120,7 +123,7 @@ async fn lock_that_would_outlast_its_session_is_rejected() {
     let server = Server::start(json!({})).await;
     let store = server.store().build().unwrap();
     let error = store.put("key", None, &lock("a", 25 * HOUR)).await.unwrap_err();
-    assert!(matches!(error, StoreError::Rejected(_)), "{error}");
+    assert_matches!(error, StoreError::Rejected(_), "{error}");
     store.put("key", None, &lock("a", 24 * HOUR)).await.unwrap().unwrap();
 }
 
@@ -163,7 +166,7 @@ async fn only_the_holder_of_an_unshared_lock_renews_during_the_lock_delay() {
         server.invalidate(path).await;
         let version = Some(store.get(key).await.unwrap().unwrap().version);
         let error = store.put(key, version, &lock("b", HOUR)).await.unwrap_err();
-        assert!(matches!(error, StoreError::Unwritable(_)), "{error}");
+        assert_matches!(error, StoreError::Unwritable(_), "{error}");
         let renewed = store.put(key, version, &lock("a", HOUR)).await;
         assert_eq!(matches!(renewed, Ok(Some(_))), !is_shared, "{renewed:?}");
     }

@@ -1,6 +1,9 @@
 //! Replies that a healthy server does not send, from a scripted one.
 
-use std::sync::{Arc, Mutex};
+use std::{
+    assert_matches,
+    sync::{Arc, Mutex},
+};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use quorumlock::store::{Probe, Store, StoreError};
@@ -50,7 +53,7 @@ async fn write_with_an_unknown_outcome_keeps_its_session() {
     for reply in [(500, json!("leadership lost while committing log")), (409, json!({}))] {
         let (store, requests) = scripted(vec![(200, json!({ "ID": "session" })), reply]).await;
         let error = store.put("key", None, &lock("a", HOUR)).await.unwrap_err();
-        assert!(matches!(error, StoreError::Unavailable(_)), "{error}");
+        assert_matches!(error, StoreError::Unavailable(_), "{error}");
         assert_eq!(requests.lock().unwrap().len(), 2);
     }
 }
@@ -127,6 +130,6 @@ async fn probe_fails_after_a_write_finds_the_node_unregistered() {
     store.probe(&Probe::default()).await.unwrap();
     let put = store.put("key", None, &lock("a", HOUR)).await.unwrap_err();
     for error in [put, store.probe(&Probe::default()).await.unwrap_err()] {
-        assert!(matches!(error, StoreError::Unwritable(_)), "{error}");
+        assert_matches!(error, StoreError::Unwritable(_), "{error}");
     }
 }

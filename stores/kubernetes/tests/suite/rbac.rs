@@ -1,5 +1,7 @@
 //! Misconfigures permissions and names. All other tests run with the README's Role unchanged.
 
+use std::assert_matches;
+
 use quorumlock::{
     ConnectError, Locker,
     store::{Probe, Store, StoreError},
@@ -54,7 +56,7 @@ async fn probe_writes_nothing_and_agrees_with_acquisitions() {
     let reader = store_with(&cluster, "reader", &["get", "list"]).await;
     let builder = Locker::builder().store(reader.clone()).inspect_only().connect_timeout(LIMIT);
     assert!(builder.connect().await.unwrap().holders().await.unwrap().is_empty());
-    assert!(matches!(reader.probe(&Probe::default()).await, Err(StoreError::Rejected(_))));
+    assert_matches!(reader.probe(&Probe::default()).await, Err(StoreError::Rejected(_)));
 
     let locker = connect(store, 60 * SECOND).await;
     let path =

@@ -1,6 +1,7 @@
 //! Sends scripted responses to a default kube client.
 
 use std::{
+    assert_matches,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -87,7 +88,7 @@ fn written_at(seconds: &[u8]) -> Value {
 async fn write_is_not_resent_after_an_unknown_outcome() {
     for code in [503, 504] {
         let reply = put(vec![(code, Value::Null), (409, about("leases"))]).await;
-        assert!(matches!(reply, Err(StoreError::Unavailable(_))), "{reply:?}");
+        assert_matches!(reply, Err(StoreError::Unavailable(_)));
     }
 }
 
@@ -145,7 +146,7 @@ async fn only_a_status_about_the_lease_is_a_conflict() {
         [(409, about("resourcequotas")), (404, json!("no route")), (500, about("leases"))]
     {
         let reply = put(vec![response]).await;
-        assert!(matches!(reply, Err(StoreError::Unavailable(_))), "{reply:?}");
+        assert_matches!(reply, Err(StoreError::Unavailable(_)));
     }
 }
 
@@ -154,15 +155,15 @@ async fn denial_is_only_final_on_a_ready_server() {
     let empty = |code| (code, Value::Null);
     for readiness in [403, 500] {
         let reply = put(vec![empty(403), empty(readiness), empty(403)]).await;
-        assert!(matches!(reply, Err(StoreError::Unavailable(_))), "{reply:?}");
+        assert_matches!(reply, Err(StoreError::Unavailable(_)));
     }
     assert_eq!(put(vec![empty(403), empty(200), (200, written_at(&[]))]).await.unwrap(), Some(2));
     let reply = put(vec![empty(403), empty(200), empty(403)]).await;
-    assert!(matches!(reply, Err(StoreError::Rejected(_))), "{reply:?}");
+    assert_matches!(reply, Err(StoreError::Rejected(_)));
     for message in ["exceeded quota: leases", "status unknown for quota: leases"] {
         let denial = (403, json!({ "message": message }));
         let reply = put(vec![denial.clone(), empty(200), denial]).await;
-        assert!(matches!(reply, Err(StoreError::Unwritable(_))), "{reply:?}");
+        assert_matches!(reply, Err(StoreError::Unwritable(_)));
     }
 }
 

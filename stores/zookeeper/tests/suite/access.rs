@@ -1,6 +1,6 @@
 //! Connection strings, chroots, authentication, ACLs and quotas.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use quorumlock::{
     Locker,
@@ -227,7 +227,7 @@ async fn probe_detects_a_full_byte_quota() {
     set_quota(&ensemble.client().await, "count=-1,bytes=-1=;byteHardLimit=20;countHardLimit=-1")
         .await;
     let written = store.put("key", None, &record("")).await;
-    assert!(matches!(written, Err(StoreError::Unwritable(_))), "{written:?}");
+    assert_matches!(written, Err(StoreError::Unwritable(_)));
     let probed = store.probe(&Probe::default()).await;
-    assert!(matches!(probed, Err(StoreError::Unwritable(_))), "{probed:?}");
+    assert_matches!(probed, Err(StoreError::Unwritable(_)));
 }

@@ -1,6 +1,6 @@
 //! The rules of the `Store` trait.
 
-use std::{rc::Rc, time::Duration};
+use std::{assert_matches, rc::Rc, time::Duration};
 
 use quorumlock::{
     conformance::Suite,
@@ -73,7 +73,7 @@ async fn zxids_beyond_the_token_range_are_refused() {
     assert_rejected(store.probe(&Probe::default()).await, "epoch 2097152");
     assert_rejected(store.get("key").await, "epoch 2097152");
     let written = store.put("key", None, &record("")).await;
-    assert!(matches!(written, Err(StoreError::Unavailable(_))), "{written:?}");
+    assert_matches!(written, Err(StoreError::Unavailable(_)));
 }
 
 /// The entry is replaced between the read and the transaction of a write.
@@ -120,9 +120,9 @@ async fn lost_reply_is_an_unknown_outcome() {
     write(&other, "key", None).await;
     proxy.set(Mode::DropTransactionReplies);
     let updated = store.put("key", version().await, &record("")).await;
-    assert!(matches!(updated, Err(StoreError::Unavailable(_))), "{updated:?}");
+    assert_matches!(updated, Err(StoreError::Unavailable(_)));
     let deleted = store.delete("key", version().await.unwrap()).await;
-    assert!(matches!(deleted, Err(StoreError::Unavailable(_))), "{deleted:?}");
+    assert_matches!(deleted, Err(StoreError::Unavailable(_)));
     assert_eq!(version().await, None);
 }
 

@@ -1,6 +1,7 @@
 //! Failures of servers, sessions and holders.
 
 use std::{
+    assert_matches,
     cell::Cell,
     time::{Duration, Instant},
 };
@@ -95,7 +96,7 @@ async fn readiness_follows_the_quorum() {
         async || locker.try_acquire("report").await.unwrap_err().to_string().contains("no quorum");
     eventually("an error that names the cause", names_the_cause).await;
     let probed = ZooKeeperStore::new(ensemble.address()).probe(&Probe::default()).await;
-    assert!(matches!(probed, Err(StoreError::Unavailable(_))), "{probed:?}");
+    assert_matches!(probed, Err(StoreError::Unavailable(_)));
 
     ensemble.restore().await;
     eventually("readiness", async || locker.is_ready()).await;

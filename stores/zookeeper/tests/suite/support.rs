@@ -1,6 +1,6 @@
 //! Clients, entries and waits that the tests share.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use quorumlock::{
     Locker, LockerBuilder,
@@ -65,6 +65,6 @@ pub(crate) async fn entry_paths(client: &Client) -> Vec<String> {
 #[track_caller]
 pub(crate) fn assert_rejected<T: std::fmt::Debug>(result: Result<T, StoreError>, cause: &str) {
     let error = result.unwrap_err();
-    assert!(matches!(error, StoreError::Rejected(_)), "{error:?}");
+    assert_matches!(error, StoreError::Rejected(_));
     assert!(error.to_string().contains(cause), "{error}");
 }

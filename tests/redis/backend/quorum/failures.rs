@@ -1,6 +1,6 @@
 //! Error reporting and recovery when nodes are down or frozen.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use quorumlock::{
     AcquireError, ExtendError, FailedAttempt, LockOptions, Locker, LockerBuilder, NodeFailure,
@@ -50,7 +50,7 @@ async fn nodes_that_are_down_do_not_lower_the_quorum() {
     assert_eq!((attempt.quorum, indices(&attempt.nodes, is_failure)), (3, vec![0, 1, 2]));
     assert!([0, 1, 2].iter().all(|n| error.to_string().contains(&fleet[*n].addr())), "{error}");
     let error = guard.release().await.unwrap_err();
-    assert!(matches!(error, ReleaseError::Unconfirmed { .. }), "{error}");
+    assert_matches!(error, ReleaseError::Unconfirmed { .. }, "{error}");
     eventually("n3 and n4 to have no key", HALF_TTL, || no_keys(&fleet));
 }
 
@@ -126,7 +126,7 @@ async fn a_node_that_is_down_at_the_start_is_picked_up_when_it_comes() {
         builder(&fleet).ttl(ttl).max_ttl(ttl).connect_timeout(2 * LIMIT).wait_timeout(LIMIT);
     let locker = builder.connect().await.unwrap();
     assert!(called.elapsed() < LIMIT, "waited for the node that is down");
-    assert!(matches!(node(&locker, 2).state, NodeState::Unreachable { .. }));
+    assert_matches!(node(&locker, 2).state, NodeState::Unreachable { .. });
     locker.acquire("r").await.unwrap().release().await.unwrap();
 
     fleet[2].restart();

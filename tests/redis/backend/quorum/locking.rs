@@ -1,6 +1,6 @@
 //! Locks on real servers: exclusion, what the keys look like, and a single node.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use quorumlock::{Answer, ExtendError, Locker, NodeOutcome, NodeReports, ReleaseError};
 
@@ -101,8 +101,8 @@ async fn one_node_that_dies_is_an_outage() {
     let error = locker.try_acquire("b").await.unwrap_err();
     assert!(error.is_no_quorum(), "{error}");
     let inconclusive = guard.extend(TTL).await.unwrap_err();
-    assert!(matches!(inconclusive, ExtendError::Inconclusive { .. }), "{inconclusive:?}");
+    assert_matches!(inconclusive, ExtendError::Inconclusive { .. });
     assert!(!guard.is_lost(), "held until the end of its validity");
     let unconfirmed = guard.release().await.unwrap_err();
-    assert!(matches!(unconfirmed, ReleaseError::Unconfirmed { .. }), "{unconfirmed:?}");
+    assert_matches!(unconfirmed, ReleaseError::Unconfirmed { .. });
 }

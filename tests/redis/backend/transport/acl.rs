@@ -1,6 +1,6 @@
 //! Behaviour when ACL permissions are missing.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use quorumlock::{LockOptions, Locker, NodeState, Once};
 
@@ -100,7 +100,7 @@ async fn locking_works_without_optional_permissions() {
         locker.try_acquire("r").await.unwrap().release().await.unwrap();
         locker.try_acquire_fenced("r").await.unwrap().release().await.unwrap();
         let once = locker.once("r", SOON, async |_| Ok::<_, ()>(())).await;
-        assert!(matches!(once, Ok(Once::Ran(()) | Once::AlreadyRan)), "{change:?}: {once:?}");
+        assert_matches!(once, Ok(Once::Ran(()) | Once::AlreadyRan), "{change:?}: {once:?}");
         locker.shutdown().await;
         assert!(!server.exists(&key("r")), "{change:?}");
     }

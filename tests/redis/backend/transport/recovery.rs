@@ -1,6 +1,6 @@
 //! Transient failures and revoked ACL permissions do not disable a capability permanently.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use quorumlock::{
     Locker, NodeFailure,
@@ -67,7 +67,7 @@ fn servers(args: &[&str]) -> [(Server, String); 2] {
 
 async fn assert_retryable(url: &str) {
     let failure = node(url).connect(&[]).await.unwrap_err();
-    assert!(matches!(failure, NodeFailure::Unreachable { .. }), "{failure:?}");
+    assert_matches!(failure, NodeFailure::Unreachable { .. });
 }
 
 #[tokio::test]
@@ -176,7 +176,7 @@ async fn transient_error_from_client_id_or_kill_fails_the_connection_attempt() {
         let stale = node.connect(&[]).await.unwrap();
         fail_once(&proxy, "CLIENT", 3, error);
         let failure = node.connect(&[stale.id().clone()]).await.unwrap_err();
-        assert!(matches!(failure, NodeFailure::Unreachable { .. }), "{failure:?}");
+        assert_matches!(failure, NodeFailure::Unreachable { .. });
         assert!(node.connect(&[stale.id().clone()]).await.unwrap().has_ended_stale());
     }
 }

@@ -1,6 +1,6 @@
 //! `connect`, and the first calls of a lazy client, wait for a quarantine that blocks a quorum.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use futures::future::join_all;
 use quorumlock::{
@@ -207,7 +207,7 @@ async fn wait_fails_one_connect_timeout_after_the_server_dies() {
         cluster.crash(0);
     };
     let (result, ()) = tokio::join!(Locker::builder().sim(&cluster).connect(), crash);
-    assert!(matches!(result, Err(ConnectError::NoQuorum { connected: 0, .. })), "{result:?}");
+    assert_matches!(result, Err(ConnectError::NoQuorum { connected: 0, .. }));
     assert!((SECS(7)..SECS(7) + SHORT_DELAY).contains(&cluster.now()), "{:?}", cluster.now());
 }
 

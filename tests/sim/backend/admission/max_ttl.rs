@@ -1,5 +1,7 @@
 //! The limit on TTLs, and programs that disagree on it.
 
+use std::assert_matches;
+
 use quorumlock::{
     AcquireError, ConnectError, ExtendError, LockOptions, Locker, OptionsError,
     sim::{LinkFaults, Persistence},
@@ -44,7 +46,7 @@ async fn max_ttl_is_recorded_at_connect_and_adopted_only_for_quarantines() {
     let smaller = connect_with(&cluster, Locker::builder()).await;
 
     let long = smaller.with_options(LockOptions::new().ttl(SECS(60))).acquire("r").await;
-    assert!(matches!(long, Err(AcquireError::Options(_))), "{long:?}");
+    assert_matches!(long, Err(AcquireError::Options(_)));
 
     cluster.flush_all(0);
     smaller.try_acquire("r").await.unwrap_err();

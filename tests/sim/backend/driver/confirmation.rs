@@ -1,6 +1,6 @@
 //! A deposed master keeps replying, so its replies count only after its peers have confirmed it.
 
-use std::{cell::RefCell, time::Duration};
+use std::{assert_matches, cell::RefCell, time::Duration};
 
 use futures::future::join_all;
 use quorumlock::{
@@ -112,7 +112,7 @@ async fn completion_record_on_a_deposed_master_does_not_count() {
         Ok::<(), ()>(())
     };
     let result = locker.once("r", 100 * TTL, job).await;
-    assert!(matches!(result, Err(OnceError::NotRemembered { .. })), "{result:?}");
+    assert_matches!(result, Err(OnceError::NotRemembered { .. }));
     assert!(cluster.keys(0).contains_key("quorumlock:done:r"));
 }
 

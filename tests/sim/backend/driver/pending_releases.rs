@@ -2,7 +2,7 @@
 //!
 //! Messages take 1 ms one way, unless a test says otherwise.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use quorumlock::{NodeState, ReleaseError, sim::Persistence};
 
@@ -41,12 +41,12 @@ async fn release_on_a_frozen_majority_times_out_and_completes_later() {
 
     let (error, took) = timed(guard.release()).await;
     let error = error.unwrap_err();
-    assert!(matches!(error, ReleaseError::Unconfirmed { .. }), "{error}");
+    assert_matches!(error, ReleaseError::Unconfirmed { .. }, "{error}");
     assert_eq!(timed_out(error.nodes()), [0, 1, 2]);
     assert_eq!(took, NODE_TIMEOUT);
     until("the freeze to be detected", || is_silent(&locker, 0..3)).await;
     let (error, took) = timed(other.release()).await;
-    assert!(matches!(error, Err(ReleaseError::Unconfirmed { .. })), "{error:?}");
+    assert_matches!(error, Err(ReleaseError::Unconfirmed { .. }));
     assert_eq!(took, Duration::ZERO, "three nodes are marked unresponsive");
     assert!(locker.nodes()[..3].iter().all(|node| node.owed_releases == 2));
 

@@ -1,5 +1,7 @@
 //! Holders keep their locks when the nodes lose their data, and never at the cost of a second holder.
 
+use std::assert_matches;
+
 use futures::future::join_all;
 use quorumlock::{
     LockOptions, Locker, ReleaseError,
@@ -90,7 +92,7 @@ async fn short_body_succeeds_although_the_server_lost_its_key() {
             Ok::<_, Box<dyn std::error::Error>>(7)
         };
         assert_eq!(locker.run("x", body).await.unwrap(), 7);
-        assert!(matches!(guard.release().await, Err(ReleaseError::Unconfirmed { .. })));
+        assert_matches!(guard.release().await, Err(ReleaseError::Unconfirmed { .. }));
         assert_eq!(locker.nodes()[0].owed_releases, 0);
     }
 }

@@ -1,7 +1,7 @@
 //! Ending the quarantine that a long TTL causes, as `quorumlock fleet admit` does.
 #![cfg(feature = "cli")]
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use quorumlock::{
     LockOptions, Locker, LockerBuilder, NodeState,
@@ -100,7 +100,7 @@ async fn admit_ends_an_outage_while_a_node_is_down() {
     restart(&cluster, [0]).await;
     assert_eq!(quarantine(&locker, 0), 9);
     cluster.crash(1);
-    assert!(matches!(admit(&cluster).await, Err(AdmitError::Node { .. })));
+    assert_matches!(admit(&cluster).await, Err(AdmitError::Node { .. }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -143,7 +143,7 @@ async fn admit_refuses_a_stored_lock_with_a_long_ttl() {
     for result in
         [Locker::builder().sim(&cluster).prepare_admit().await.map(drop), plan.apply().await]
     {
-        assert!(matches!(result, Err(AdmitError::Held { lock: Some(_), .. })), "{result:?}");
+        assert_matches!(result, Err(AdmitError::Held { lock: Some(_), .. }));
     }
     Locker::builder().sim(&cluster).ttl(LONG).prepare_admit().await.unwrap().apply().await.unwrap();
     assert!(marker(&cluster, 0).contains("longest_ttl_ms: 59000\n"));
@@ -234,7 +234,7 @@ async fn data_loss_during_the_wait_stops_admit() {
         restart(&cluster, [0]).await;
     };
     let (result, ()) = tokio::join!(admit(&cluster), lose_data);
-    assert!(matches!(result, Err(AdmitError::Changed { .. })), "{result:?}");
+    assert_matches!(result, Err(AdmitError::Changed { .. }));
     admit(&cluster).await.unwrap();
     assert!(connect_with(&cluster, Locker::builder()).await.is_ready());
 }
@@ -279,7 +279,7 @@ async fn admit_fails_if_a_second_command_erases_an_objection() {
         tokio::join!(admit(&cluster), resume).0
     };
     let (first, second) = tokio::join!(admit(&cluster), second);
-    assert!(matches!(first, Err(AdmitError::Changed { .. })), "{first:?}");
+    assert_matches!(first, Err(AdmitError::Changed { .. }));
     assert_eq!(second, Err(AdmitError::Held { lock: None, ttl: LONG }));
     assert!(!guard.is_lost() && quarantine(&locker, 0) > 30);
 }
@@ -299,7 +299,7 @@ async fn admit_changes_no_node_if_one_announcement_was_replaced() {
         cluster.set_key(2, MARKER, Some(&replaced), None);
     };
     let (result, ()) = tokio::join!(admit(&cluster), announce);
-    assert!(matches!(result, Err(AdmitError::Changed { .. })), "{result:?}");
+    assert_matches!(result, Err(AdmitError::Changed { .. }));
     assert!((0..3).all(|node| marker(&cluster, node).contains("state: waiting")));
 }
 

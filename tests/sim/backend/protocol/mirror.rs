@@ -1,6 +1,6 @@
 //! Locks and job records survive eviction, and a node that loses the mirror stops voting.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use futures::future::join_all;
 use quorumlock::{
@@ -276,7 +276,7 @@ async fn client_without_hash_permissions_starts_a_quarantine_after_each_eviction
             locker.acquire("x").await.unwrap().release().await.unwrap();
             evict_all(&cluster);
             sleep(SECS(6)).await;
-            assert!(matches!(locker.nodes()[0].state, NodeState::Quarantined { .. }), "{command}");
+            assert_matches!(locker.nodes()[0].state, NodeState::Quarantined { .. }, "{command}");
             let error = locker.try_acquire("x").await.unwrap_err().to_string();
             assert!(error.contains("+hmget +hset +hdel +hscan"), "{error}");
         }

@@ -1,6 +1,6 @@
 //! Raw lock keys: validation, polling, fairness and repair.
 
-use std::cell::Cell;
+use std::{assert_matches, cell::Cell};
 
 use futures::future::join_all;
 use quorumlock::{
@@ -131,7 +131,7 @@ async fn raw_waiters_do_not_delay_other_locks() {
         timeout(MS(50), locker.acquire("other")).await.unwrap().unwrap()
     };
     for result in tokio::join!(waiters, other).0 {
-        assert!(matches!(result, Err(AcquireError::Contended(_))), "{result:?}");
+        assert_matches!(result, Err(AcquireError::Contended(_)));
     }
 }
 

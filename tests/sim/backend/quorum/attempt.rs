@@ -2,7 +2,7 @@
 //!
 //! Messages take 1 ms one way, unless a test says otherwise.
 
-use std::{pin::pin, time::Duration};
+use std::{assert_matches, pin::pin, time::Duration};
 
 use quorumlock::{AcquireError, ClockDrift, FencingToken, LockOptions};
 use tokio::time::sleep;
@@ -40,7 +40,7 @@ async fn grant_polled_too_late_has_no_validity() {
     assert!(give_up_after(1, acquiring.as_mut()).await.is_none());
     sleep(MS(520)).await;
     let error = acquiring.await.unwrap_err();
-    assert!(matches!(error, AcquireError::ValidityUsedUp { .. }), "{error}");
+    assert_matches!(error, AcquireError::ValidityUsedUp { .. }, "{error}");
     assert_eq!(until_clean(&cluster).await, ONE_WAY);
 }
 

@@ -1,6 +1,6 @@
 //! The names and the scope of options.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use futures::FutureExt;
 use quorumlock::{
@@ -32,13 +32,13 @@ async fn options_apply_to_every_recipe_of_the_handle_only() {
     assert!(short.permit("a", 1).await.unwrap_err().is_contended());
     assert!(short.acquire_all(["a"]).await.unwrap_err().is_contended());
     let led = short.lead_with("a", async |_| ()).await;
-    assert!(matches!(led, Err(LeadError::Acquire(AcquireError::Contended(_)))));
+    assert_matches!(led, Err(LeadError::Acquire(AcquireError::Contended(_))));
     assert_eq!(started.elapsed().as_secs(), 3);
     assert!(timeout(10 * DEFAULT_TTL, locker.lead_with("a", async |_| ())).await.is_err());
 
     let invalid = locker.with_options(LockOptions::new().ttl(Duration::ZERO));
     let scheduled = invalid.schedule("a", Schedule::every(DEFAULT_TTL), async |_, _| Err("ran"));
-    assert!(matches!(scheduled.now_or_never(), Some(Err(AcquireError::Options(_)))));
+    assert_matches!(scheduled.now_or_never(), Some(Err(AcquireError::Options(_))));
 }
 
 #[tokio::test(start_paused = true)]

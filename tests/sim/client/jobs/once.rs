@@ -1,6 +1,7 @@
 //! `once` and `once_per` under timer jitter, stalls and data loss.
 
 use std::{
+    assert_matches,
     future::pending,
     sync::{
         Arc,
@@ -201,7 +202,7 @@ async fn job_needs_a_quorum_without_a_record() {
         (0..2).for_each(|node| client.set_link(node, silent));
     };
     let (came, ()) = tokio::join!(once(&locker), cut_off);
-    assert!(matches!(&came, Err(OnceError::Acquire(error)) if error.is_no_quorum()), "{came:?}");
+    assert_matches!(&came, Err(OnceError::Acquire(error)) if error.is_no_quorum());
 }
 
 #[tokio::test(start_paused = true)]
@@ -227,7 +228,7 @@ async fn job_with_a_lost_lock_returns_its_value() {
         Ok(7)
     };
     let came = locker.once("r", HOUR, deleted).await;
-    assert!(matches!(&came, Err(OnceError::Release { value: 7, .. })), "{came:?}");
+    assert_matches!(&came, Err(OnceError::Release { value: 7, .. }));
     assert_eq!(once(&locker).await, Ok(Once::AlreadyRan));
 }
 

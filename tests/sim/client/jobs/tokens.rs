@@ -1,5 +1,7 @@
 //! The fencing tokens of jobs.
 
+use std::assert_matches;
+
 use quorumlock::{LockGuard, Once};
 use tokio::time::sleep;
 
@@ -52,6 +54,6 @@ async fn job_keeps_its_token_through_an_outage() {
             sleep(seconds * SECOND).await;
             cluster.thaw(0);
         });
-        assert!(matches!(result, Ok(Once::Ran(Some(_)))), "{result:?}");
+        assert_matches!(result, Ok(Once::Ran(Some(_))));
     }
 }

@@ -1,6 +1,6 @@
 //! A revoked leader lets a standby go first.
 
-use std::{future::pending, time::Duration};
+use std::{assert_matches, future::pending, time::Duration};
 
 use quorumlock::{AcquireError, LeadError, LockOptions, Locker, store::MemoryStore};
 use tokio::time::{Instant, sleep};
@@ -83,6 +83,6 @@ async fn shutdown_and_wait_timeout_end_the_wait() {
 
     let (_locker, task) = revoked_leader(LockOptions::new().wait_timeout(SECS(2))).await;
     let started = Instant::now();
-    assert!(matches!(task.await, LeadError::Acquire(error) if error.is_contended()));
+    assert_matches!(task.await, LeadError::Acquire(error) if error.is_contended());
     assert!(started.elapsed() < Duration::from_millis(1_600), "{:?}", started.elapsed());
 }

@@ -1,6 +1,7 @@
 //! Partitions that run in their own tasks.
 
 use std::{
+    assert_matches,
     convert::Infallible,
     future::pending,
     pin::pin,
@@ -69,7 +70,7 @@ async fn work_that_fails_or_panics_restarts_and_leaves_the_other_work_alone() {
     timeout(SECS(21), lead).await.unwrap_err();
 
     let starts = *starts.lock().unwrap();
-    assert!(matches!(starts, [5..=10, 5..=10, 1]), "{starts:?}");
+    assert_matches!(starts, [5..=10, 5..=10, 1]);
     let warnings = logs.messages().concat();
     assert_eq!(warnings.matches("a bad offset").count(), starts[0]);
     assert_eq!(warnings.matches("panicked").count(), starts[1]);

@@ -1,6 +1,7 @@
 //! Shutdowns beside a closure that is inside a poll.
 
 use std::{
+    assert_matches,
     convert::Infallible,
     future::ready,
     sync::{Arc, OnceLock, mpsc},
@@ -139,7 +140,7 @@ async fn one_off_job_that_returns_at_the_loss_is_not_recorded() {
 
     let mut shutdown = Box::pin(locker.shutdown());
     timeout(MS(100), &mut shutdown).await.unwrap_err();
-    assert!(matches!(call.finish().await, Err(OnceError::Lost)));
+    assert_matches!(call.finish().await, Err(OnceError::Lost));
     shutdown.await;
     assert_eq!(other.completion_ttl("job").await.unwrap(), None);
 }

@@ -1,6 +1,6 @@
 //! `run` and `try_run` under contention, outages and losses.
 
-use std::{error::Error, future::pending};
+use std::{assert_matches, error::Error, future::pending};
 
 use futures::FutureExt;
 use quorumlock::{FencedGuard, LockOptions, Locker, RunError};
@@ -73,7 +73,7 @@ async fn try_run_skips_only_a_held_lock() {
         assert!(started.elapsed() < SECOND);
         guard.release().await.unwrap();
         assert_eq!(locker.try_run("r", succeed).await, Ok(Some(7)));
-        assert!(matches!(locker.try_run("", succeed).await, Err(RunError::Acquire(_))));
+        assert_matches!(locker.try_run("", succeed).await, Err(RunError::Acquire(_)));
 
         let spawned = tokio::spawn(async move {
             let text = "failed".to_owned();
@@ -96,7 +96,7 @@ async fn try_run_retries_an_outage_until_its_timeout() {
     sleep(SECOND).await;
     let impatient = locker.with_options(LockOptions::new().wait_timeout(SECOND));
     let error = impatient.try_run("r", succeed).await.unwrap_err();
-    assert!(matches!(&error, RunError::Acquire(error) if error.is_no_quorum()), "{error}");
+    assert_matches!(&error, RunError::Acquire(error) if error.is_no_quorum(), "{error}");
     assert!(!error.is_contended() && !error.is_lost());
     assert_eq!(locker.try_run("r", succeed).await, Ok(Some(7)));
 }

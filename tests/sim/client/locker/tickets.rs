@@ -1,6 +1,6 @@
 //! Detached locks under restarts, stalls and eviction.
 
-use std::pin::pin;
+use std::{assert_matches, pin::pin};
 
 use quorumlock::{
     DetachError, LockOptions, Locker, ResumeError, Ticket,
@@ -117,7 +117,7 @@ async fn failed_resume_restores_the_ticket_with_its_expiry() {
         (1..3).for_each(|node| cluster.freeze(node));
         let impatient = locker.with_options(LockOptions::new().wait_timeout(SECS(1)));
         let error = impatient.resume(&ticket).await.unwrap_err();
-        assert!(matches!(error, ResumeError::Acquire(_)), "{error}");
+        assert_matches!(error, ResumeError::Acquire(_), "{error}");
         (1..3).for_each(|node| cluster.thaw(node));
         sleep(SECS(1)).await;
         assert_eq!(detached_on(&cluster), [0, 1, 2]);
@@ -177,7 +177,7 @@ async fn ticket_lists_no_node_that_confirms_after_its_vote() {
         assert!(timeout(MS(1), &mut detach).await.is_err());
     }
     sleep(SECS(11)).await;
-    assert!(matches!(detach.await, Err(DetachError::Unconfirmed(_))));
+    assert_matches!(detach.await, Err(DetachError::Unconfirmed(_)));
     drop(other.acquire("x").await.unwrap());
 }
 

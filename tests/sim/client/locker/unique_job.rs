@@ -1,6 +1,6 @@
 //! The guide's recipe for a unique background job.
 
-use std::{error::Error, time::Duration};
+use std::{assert_matches, error::Error, time::Duration};
 
 use futures::future::join_all;
 use quorumlock::{
@@ -106,7 +106,7 @@ async fn worker_that_waits_in_resume_repeats_the_job() {
     let waiting_worker = async {
         sleep(SECOND).await;
         let resumed = locker.resume(&queue[0].parse().unwrap()).await;
-        assert!(matches!(resumed, Err(ResumeError::Gone)), "{resumed:?}");
+        assert_matches!(resumed, Err(ResumeError::Gone));
         locker.try_run("export:42", async |_| export().await).await.unwrap().is_some()
     };
     let (original, has_repeated) = tokio::join!(work(&locker, &queue[0]), waiting_worker);

@@ -1,6 +1,6 @@
 //! Readers, in virtual time. `conformance` has the cases that concern every backend.
 
-use std::{cell::Cell, pin::pin, time::Duration};
+use std::{assert_matches, cell::Cell, pin::pin, time::Duration};
 
 use futures::future::join_all;
 use quorumlock::{
@@ -366,10 +366,7 @@ async fn job_that_may_not_wait_does_not_queue_behind_readers() {
         let _reader = locker.acquire_shared("r").await.unwrap();
         let hasty = locker.with_options(LockOptions::new().wait_timeout(Duration::ZERO));
         let (result, waited) = timed(once(&hasty)).await;
-        assert!(
-            matches!(result, Err(OnceError::Acquire(AcquireError::Contended(_)))),
-            "{result:?}"
-        );
+        assert_matches!(result, Err(OnceError::Acquire(AcquireError::Contended(_))));
         assert!(waited < MS(100), "{waited:?}");
     }
 }

@@ -1,6 +1,6 @@
 //! `run_all` behaves like `run`.
 
-use std::{cell::RefCell, future::pending};
+use std::{assert_matches, cell::RefCell, future::pending};
 
 use futures::FutureExt;
 use quorumlock::{AcquireError, AllGuard, FencedGuard, LockOptions, RunError};
@@ -40,7 +40,7 @@ async fn errors_of_the_acquisition_and_of_the_closure_are_returned() {
     for locker in backends().await {
         let never = async |_: &Locks| -> Result<(), RunError> { panic!("the work has started") };
         let empty = locker.run_all([""; 0], never).await;
-        assert!(matches!(empty, Err(RunError::Acquire(AcquireError::Options(_)))), "{empty:?}");
+        assert_matches!(empty, Err(RunError::Acquire(AcquireError::Options(_))));
 
         let held = locker.acquire("b").await.unwrap();
         assert!(locker.run_all(NAMES, never).await.unwrap_err().is_contended());
@@ -80,7 +80,7 @@ async fn dropped_call_signals_its_tasks_and_releases_the_locks() {
             pending::<Result<(), RunError>>().await
         };
         timeout(SECOND, locker.run_all(NAMES, work)).await.unwrap_err();
-        assert!(matches!(&tokens.take()[..], [a, b] if a.is_cancelled() && b.is_cancelled()));
+        assert_matches!(&tokens.take()[..], [a, b] if a.is_cancelled() && b.is_cancelled());
         drop(timeout(SECOND, locker.acquire_all(NAMES)).await.unwrap().unwrap());
     }
 }

@@ -1,6 +1,6 @@
 //! A Cluster, and migrations of the slot that holds the locks.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use super::{
     super::{Conn, Reply, Server},
@@ -186,7 +186,7 @@ impl Migration<'_> {
         let port = self.target.port().to_string();
         let command = [&["MIGRATE", "127.0.0.1", &port, "", "0", "5000", "KEYS"], keys].concat();
         let reply = self.source.command(&command);
-        assert!(matches!(reply, Reply::Text(_)), "{command:?}: {reply:?}");
+        assert_matches!(reply, Reply::Text(_), "{command:?}: {reply:?}");
     }
 
     pub fn move_keys(&self) {

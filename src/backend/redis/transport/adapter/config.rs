@@ -421,6 +421,8 @@ fn database(kind: Kind, url: &Url) -> Result<Option<u8>, &'static str> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn parse_url(url: &str) -> Result<Config, ConfigError> {
@@ -563,7 +565,7 @@ mod tests {
             "redis://u:hun/ter2@h",
         ] {
             let error = parse_url(url).expect_err(url);
-            assert!(matches!(error, ConfigError::Url { .. }), "{url}: {error:?}");
+            assert_matches!(error, ConfigError::Url { .. }, "{url}: {error:?}");
             let shown = format!("{error} {error:?}");
             assert!(!shown.contains("hunter2"), "{shown}");
         }
@@ -597,9 +599,9 @@ mod tests {
     #[test]
     fn clusters_and_sentinels_are_not_nodes() {
         let cluster = Config::from_url("redis-cluster://h:1?node=i:2").unwrap();
-        assert!(matches!(node_name(&cluster), Err(ConfigError::NotStandalone { .. })));
+        assert_matches!(node_name(&cluster), Err(ConfigError::NotStandalone { .. }));
         let sentinel = Config::from_url("redis-sentinel://h:1?sentinelServiceName=s").unwrap();
-        assert!(matches!(node_name(&sentinel), Err(ConfigError::NotStandalone { .. })));
+        assert_matches!(node_name(&sentinel), Err(ConfigError::NotStandalone { .. }));
     }
 
     #[test]

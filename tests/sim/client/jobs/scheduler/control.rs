@@ -1,5 +1,7 @@
 //! Pauses, triggers, the limit on attempts and draining.
 
+use std::assert_matches;
+
 use quorumlock::{JobOutcome, sim::LinkFaults};
 
 use super::*;
@@ -68,7 +70,7 @@ async fn trigger_runs_once_after_the_current_run_even_while_paused() {
     operator.pause_job("job").await.unwrap();
     operator.trigger_job("job").await.unwrap();
     let starts = job.starts_by(250).await;
-    assert!(matches!(starts[..], [(100, 100), (105, 120), (150, 150..=153)]), "{starts:?}");
+    assert_matches!(starts[..], [(100, 100), (105, 120), (150, 150..=153)], "{starts:?}");
     assert_eq!(job.outcome().await, JobOutcome::Succeeded);
 }
 
@@ -82,7 +84,7 @@ async fn trigger_ends_a_backoff() {
     assert_eq!(job.starts_by(1_080).await.len(), 5);
     replica.locker.trigger_job("job").await.unwrap();
     assert_eq!(job.starts_by(1_083).await.len(), 6);
-    assert!(matches!(job.starts_by(1_999).await[5..], [(1_000, _)]), "the run was the retry");
+    assert_matches!(job.starts_by(1_999).await[5..], [(1_000, _)], "the run was the retry");
 }
 
 #[tokio::test(start_paused = true)]

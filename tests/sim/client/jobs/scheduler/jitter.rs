@@ -1,5 +1,7 @@
 //! Jobs with a jitter.
 
+use std::assert_matches;
+
 use super::*;
 use crate::support::timing::HOUR;
 
@@ -38,7 +40,7 @@ async fn requested_run_and_its_retry_by_another_replica_are_not_delayed() {
     job.operator().await.trigger_job("job").await.unwrap();
 
     let starts = job.starts_by(1_501).await;
-    assert!(matches!(starts[..], [(1_000, ..1_006), (1_000, ..1_015)]), "{starts:?}");
+    assert_matches!(starts[..], [(1_000, ..1_006), (1_000, ..1_015)], "{starts:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -61,5 +63,5 @@ async fn retry_of_a_requested_run_is_not_delayed() {
     job.operator().await.trigger_job("job").await.unwrap();
 
     let starts = job.starts_by(1_030).await;
-    assert!(matches!(starts[..], [(1_000, _), (1_000, _)]), "{starts:?}");
+    assert_matches!(starts[..], [(1_000, _), (1_000, _)], "{starts:?}");
 }

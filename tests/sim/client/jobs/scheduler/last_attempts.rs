@@ -1,6 +1,6 @@
 //! The pause before a replica's last attempt.
 
-use std::{collections::BTreeSet, ops::RangeInclusive};
+use std::{assert_matches, collections::BTreeSet, ops::RangeInclusive};
 
 use futures::future::join_all;
 use quorumlock::LockOptions;
@@ -113,7 +113,7 @@ async fn trigger_starts_the_last_attempt_at_once() {
         job.operator().await.trigger_job("job").await.unwrap();
 
         let starts = job.starts_by(requested + 5).await;
-        assert!(matches!(starts[..], [_, _, (PERIOD, _)]), "{starts:?}");
+        assert_matches!(starts[..], [_, _, (PERIOD, _)], "{starts:?}");
         assert_eq!(job.next_run().await, Some(2 * PERIOD));
         assert_eq!(job.starts_by(750).await.len(), 3);
     }

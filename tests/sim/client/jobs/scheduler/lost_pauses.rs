@@ -1,5 +1,7 @@
 //! Pauses and requests on one server that crashes and loses them.
 
+use std::assert_matches;
+
 use quorumlock::{JobError, LockOptions};
 use tokio::time::timeout;
 
@@ -109,7 +111,7 @@ async fn resume_wins_if_the_loss_is_not_detected() {
     for key in [PAUSE, "quorumlock:job:job"] {
         job.cluster.delete_key(0, key);
     }
-    assert!(matches!(operator.resume_job("job").await, Err(JobError::Unknown { .. })));
+    assert_matches!(operator.resume_job("job").await, Err(JobError::Unknown { .. }));
     assert_eq!(job.starts_by(110).await, [(100, 100)]);
 }
 
@@ -256,5 +258,5 @@ async fn request_after_a_loss_does_not_repeat_a_completed_occurrence() {
     job.until(125).await;
     locker.trigger_job("job").await.unwrap();
     let times: Vec<_> = job.starts_by(150).await.iter().map(|(at, _)| *at).collect();
-    assert!(matches!(times[..], [100, 124..=125]), "{times:?}");
+    assert_matches!(times[..], [100, 124..=125], "{times:?}");
 }

@@ -14,6 +14,7 @@ mod standbys;
 mod overruns;
 
 use std::{
+    assert_matches,
     convert::Infallible,
     sync::{Arc, Mutex},
     time::{Duration, SystemTime},
@@ -131,7 +132,7 @@ async fn standby_takes_over_from_a_crashed_replica() {
     job.replica(0).await;
     first.client.kill();
     let starts = job.starts_by(201).await;
-    assert!(matches!(starts[..], [(100, 100), (100, 110..=115), (200, 200)]), "{starts:?}");
+    assert_matches!(starts[..], [(100, 100), (100, 110..=115), (200, 200)], "{starts:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -192,7 +193,7 @@ async fn invalid_schedule_is_rejected() {
         Schedule::every(SECS(1)).total_attempts(0),
     ] {
         let result = Job::new(schedule).await.replica(0).await.task.await.unwrap();
-        assert!(matches!(result, Some(Err(AcquireError::Options(_)))), "{result:?}");
+        assert_matches!(result, Some(Err(AcquireError::Options(_))));
     }
 }
 

@@ -1,5 +1,7 @@
 //! Removing a job, and withdrawing a requested run.
 
+use std::assert_matches;
+
 use quorumlock::{JobError, LockOptions, sim::LinkFaults};
 
 use super::*;
@@ -24,7 +26,7 @@ async fn removed_job_does_not_return_from_an_outdated_node() {
         }
         job.until(210).await;
         assert_eq!(locker.jobs().await, Ok(Vec::new()));
-        assert!(matches!(locker.pause_job("job").await, Err(JobError::Unknown { .. })));
+        assert_matches!(locker.pause_job("job").await, Err(JobError::Unknown { .. }));
         assert_eq!(locker.remove_job("job").await, Ok(false));
         assert_eq!(locker.completions().await.unwrap(), ["job@occurrence:1800000100000"]);
 

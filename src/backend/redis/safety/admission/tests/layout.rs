@@ -1,5 +1,7 @@
 //! Admission of the shards of a Cluster.
 
+use std::assert_matches;
+
 use super::*;
 use crate::{
     backend::redis::{protocol::Operation, safety::Gate},
@@ -78,7 +80,7 @@ fn conflict_on_any_shard_refuses_all_of_them_permanently() {
     let mut home = voting_shard(0);
     home.view.layout = next_layout(&other);
     home.view.layout = next_layout(&home);
-    assert!(matches!(home.verdict(0, MS(0)), Verdict::Refused(Refusal::OtherLayout(_))));
+    assert_matches!(home.verdict(0, MS(0)), Verdict::Refused(Refusal::OtherLayout(_)));
 }
 
 #[test]

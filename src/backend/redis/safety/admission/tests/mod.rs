@@ -9,6 +9,8 @@ mod other_lists;
 mod progress;
 mod reset;
 
+use std::assert_matches;
+
 use super::*;
 use crate::{
     backend::redis::protocol::{Inspection, Server},
@@ -180,7 +182,7 @@ impl Case {
         let before = until.saturating_sub(Duration::from_nanos(1));
         let verdict = self.verdict(index, before);
         let end = self.start.plus(until);
-        assert!(matches!(verdict, Verdict::Wait { until, .. } if until == end), "{verdict:?}");
+        assert_matches!(verdict, Verdict::Wait { until, .. } if until == end);
         assert!(!matches!(self.verdict(index, until), Verdict::Wait { .. }), "{until:?}");
     }
 

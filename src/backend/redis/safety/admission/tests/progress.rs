@@ -1,5 +1,7 @@
 //! The dates of quarantines.
 
+use std::assert_matches;
+
 use super::*;
 
 const RUN_ID: &str = "3e42ee32286952a72dd69a625f8ecb401fd47ed3";
@@ -57,7 +59,7 @@ fn server_without_a_run_id_or_a_time_stores_the_waited_time() {
         case.waits(0, WAIT);
         assert_eq!(progress(&case, MS(99)), None);
         let stored = progress(&case, MS(100));
-        assert!(matches!(stored, Some(Progress::Waited(text)) if text.ends_with(" 100")));
+        assert_matches!(stored, Some(Progress::Waited(text)) if text.ends_with(" 100"));
     }
 }
 

@@ -8,7 +8,7 @@ use quorumlock::{Locker, Once, sim::SimCluster};
 use tokio::time::{interval, sleep};
 
 /// A shortened day, which keeps the simulation fast.
-const DAY: Duration = Duration::from_secs(600);
+const DAY: Duration = Duration::from_mins(10);
 
 async fn write_report() -> Result<&'static str, std::io::Error> {
     sleep(Duration::from_millis(50)).await;

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// How long after a lock's latest failure a request is assumed to arrive, at most.
-const MAX_DELAY: Duration = Duration::from_secs(60);
+const MAX_DELAY: Duration = Duration::from_mins(1);
 /// Further locks are not recorded, because the first failures of an outage are those that were in flight.
 const MAX_LOCKS: usize = 16_384;
 const MAX_OWNERS_PER_LOCK: usize = 1_024;

@@ -140,7 +140,7 @@ async fn outrun_system_clock() {
     let before = Instant::now();
     thread::sleep(Duration::from_millis(1));
     if before.elapsed().is_zero() {
-        sleep(Duration::from_secs(3_600)).await;
+        sleep(Duration::from_hours(1)).await;
     }
 }
 
@@ -275,7 +275,7 @@ impl<'a, S: Store> Schedule<'a, S> {
     async fn generation(&self) -> Option<u64> {
         let read = async || {
             let key = random_prefix();
-            let entry = Entry::new(None, Duration::from_secs(60), "");
+            let entry = Entry::new(None, Duration::from_mins(1), "");
             self.observer.put(&key, None, &entry).await.ok()?;
             let stored = self.observer.get(&key).await.ok()??;
             self.observer.delete(&key, stored.version).await.ok();

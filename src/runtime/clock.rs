@@ -159,7 +159,7 @@ impl SimClock {
 /// Returns the timer deadline `duration` from now. Timers exclude suspend, so validity must not
 /// depend on them.
 pub(crate) fn due_after(duration: Duration) -> tokio::time::Instant {
-    const FAR: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
+    const FAR: Duration = Duration::from_hours(30 * 365 * 24);
     let now = tokio::time::Instant::now();
     now.checked_add(duration.min(FAR)).unwrap_or(now)
 }
@@ -200,7 +200,7 @@ impl Anchor {
 
 fn tokio_since_origin() -> Duration {
     /// A paused clock can be behind the anchor.
-    const LEAD: Duration = Duration::from_secs(365 * 24 * 3600);
+    const LEAD: Duration = Duration::from_hours(365 * 24);
     Anchor::get().shift(LEAD, tokio::time::Instant::now().into_std())
 }
 
@@ -265,7 +265,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn virtual_sleep_advances_both_readings_exactly() {
         const STEP: Duration = Duration::from_millis(7);
-        tokio::time::sleep(Duration::from_secs(3_600)).await;
+        tokio::time::sleep(Duration::from_hours(1)).await;
 
         for clock in [Clock::Latest, Clock::Tokio] {
             let (mut moment, mut unix_ms) = (clock.now(), clock.unix_ms());

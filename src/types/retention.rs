@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{options::OptionsError, resource::check_stem};
 
 /// Servers reject TTLs that overflow their timestamps.
-const MAX_RETENTION: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+const MAX_RETENTION: Duration = Duration::from_hours(100 * 365 * 24);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Retention {

@@ -15,7 +15,7 @@ use super::{
 
 /// The identity of every detached lock. That of a client contains no space.
 pub(crate) const DETACHED: &str = "detached lock";
-pub(crate) const MAX_KEEP_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
+pub(crate) const MAX_KEEP_FOR: Duration = Duration::from_hours(30 * 24);
 const VERSION: &str = "ql1";
 /// Fits the longest name and the generations of 256 nodes.
 const MAX_LEN: usize = 8192;

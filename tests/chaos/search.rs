@@ -29,7 +29,7 @@ const STAGGER: Duration = Duration::from_secs(2);
 const SEEDS_EACH: u64 = 1_000_003;
 const SLICE_LENGTH: Duration = Duration::from_secs(25);
 /// A search of this length must reach the following counts, and may take twice as long.
-const DENSE_SEARCH: Duration = Duration::from_secs(10 * 60);
+const DENSE_SEARCH: Duration = Duration::from_mins(10);
 const MIN_CONTENDED_GRANTS: u64 = 5_000;
 const MIN_KILLS: u64 = 15;
 /// A ledger without transfers would pass its audit.
@@ -265,7 +265,7 @@ fn run_schedule(kind: Kind, plan: &Plan, settings: &Settings) -> History {
     let nodes_for = |role: &Role| Nodes::Urls(servers.urls(role));
     let processes = Processes::new(nodes_for, bank.url(), settings.released.as_deref());
     let runtime = runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let limit = plan.length * 4 + Duration::from_secs(600);
+    let limit = plan.length * 4 + Duration::from_mins(10);
     let schedule = async { timeout(limit, chaos::run(&*servers, &processes, plan)).await };
     let mut history = runtime.block_on(schedule).expect("a fault must end");
     kind.name.clone_into(&mut history.profile.name);

@@ -26,7 +26,7 @@ use crate::deployments::{self, Kind};
 
 const COMMAND: &str = "cargo test --all-features --test chaos";
 /// A search of this length must reach every fault and outcome, and may take twice as long to do so.
-pub(crate) const LONG_SEARCH: Duration = Duration::from_secs(30 * 60);
+pub(crate) const LONG_SEARCH: Duration = Duration::from_mins(30);
 
 pub(crate) struct Settings {
     pub(crate) deployments: Vec<Kind>,

@@ -6,7 +6,7 @@ use tokio::{task::JoinSet, time::timeout};
 use super::{mock::Mock, *};
 
 /// Long enough for a burst in a debug build on a busy machine.
-const PATIENT: LockOptions = LockOptions::new().wait_timeout(Duration::from_secs(300));
+const PATIENT: LockOptions = LockOptions::new().wait_timeout(Duration::from_mins(5));
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]

@@ -166,7 +166,7 @@ async fn other_count_gets_no_lock_while_shard_0_is_down() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn marker_of_another_layout_stops_the_client_and_ends_its_locks() {
     let cluster = Cluster::manual(3);
-    let beyond_the_test = Duration::from_secs(60);
+    let beyond_the_test = Duration::from_mins(1);
     let client =
         sharded(&cluster, 3).ttl(beyond_the_test).max_ttl(beyond_the_test).connect().await.unwrap();
     let held = hold_each_shard(&client).await;

@@ -12,7 +12,7 @@ use crate::{
 
 const REFUSES_LOADS: [Quirk; 1] = [Quirk::OutOfMemory("SCRIPT")];
 const POLICIES: [&str; 2] = ["noeviction", "volatile-lru"];
-const TTL: Duration = Duration::from_secs(60);
+const TTL: Duration = Duration::from_mins(1);
 
 fn start(policy: &str) -> (Server, Provider) {
     let server = Server::with_args(&["--maxmemory", "100mb", "--maxmemory-policy", policy]);

@@ -32,7 +32,7 @@ async fn first_error(builder: LockerBuilder, timeout: Duration) -> Option<String
 }
 
 async fn run_job(client: &Locker) -> Result<Once<u32>, OnceError<u32, String>> {
-    client.once("job", Duration::from_secs(3600), async |_| Ok(7)).await
+    client.once("job", Duration::from_hours(1), async |_| Ok(7)).await
 }
 
 async fn assert_locks_waiting_and_once_work(server: &Server, builder: impl Fn() -> LockerBuilder) {

@@ -121,7 +121,7 @@ fn every_scope_accepts_local_data(locker: &Locker, guard: &LockGuard, all: &AllG
         drop(Rc::clone(&local));
         Ok::<_, RunError>(())
     };
-    let hourly = || Schedule::every(Duration::from_secs(3_600));
+    let hourly = || Schedule::every(Duration::from_hours(1));
 
     drop(locker.run("a", async |_| work().await));
     drop(locker.try_run("a", async |_| work().await));

@@ -78,7 +78,7 @@ async fn connect(cluster: &SimCluster, backend: Backend, round_trip_ms: u64) -> 
         }
         Backend::Store => {
             // The client follows virtual time while that is ahead of real time.
-            sleep(Duration::from_secs(3_600)).await;
+            sleep(Duration::from_hours(1)).await;
             let round_trip = Duration::from_millis(round_trip_ms);
             Locker::builder().store(Distant { store: MemoryStore::new(), round_trip })
         }

@@ -51,7 +51,7 @@ impl Certificates {
     /// Replaces the files while a client holds a lock. `reload` must make the server accept only the
     /// new ones, and close its connections.
     pub async fn assert_client_follows(&self, client: LockerBuilder, reload: impl FnOnce()) {
-        let ttl = Duration::from_secs(60);
+        let ttl = Duration::from_mins(1);
         let client = client.ttl(ttl).max_ttl(ttl).renew_every(Duration::from_secs(1));
         let locker = client.connect_timeout(LIMIT).connect().await.unwrap();
         let guard = locker.acquire("held").await.unwrap();

@@ -11,8 +11,8 @@ use crate::summary;
 pub const MS: fn(u64) -> Duration = Duration::from_millis;
 pub const SECS: fn(u64) -> Duration = Duration::from_secs;
 pub const SECOND: Duration = Duration::from_secs(1);
-pub const MINUTE: Duration = Duration::from_secs(60);
-pub const HOUR: Duration = Duration::from_secs(3_600);
+pub const MINUTE: Duration = Duration::from_mins(1);
+pub const HOUR: Duration = Duration::from_hours(1);
 
 /// Bounds a wait that is expected to succeed. Only a failing test waits this long.
 pub const LIMIT: Duration = Duration::from_secs(20);

@@ -40,7 +40,7 @@ use crate::{
 };
 
 /// How long an undo is retried in the background.
-const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
+const UNDO_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Replaces the whole queue with `key`.
 fn replace(queue: &str, key: &str, value: &str, lease: i64) -> Vec<TxnOp> {

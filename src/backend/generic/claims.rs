@@ -39,7 +39,7 @@ use crate::{
 };
 
 /// A background release is retried for this long, or until its entry must have expired.
-const MIN_RELEASE_TIME: Duration = Duration::from_secs(60);
+const MIN_RELEASE_TIME: Duration = Duration::from_mins(1);
 /// Together, these bound the rate of releases that fail on a healthy store or during a shutdown.
 const CONCURRENT_RETRIES: usize = 2;
 const RETRY_DELAY: Duration = Duration::from_millis(250);

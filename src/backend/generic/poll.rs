@@ -24,7 +24,7 @@ const MAX_SINGLE_READS: usize = 12;
 /// A listing is cheaper than single reads while it returns at most this many entries per name.
 const MAX_ENTRIES_PER_NAME: usize = 16;
 /// How long the size of a listing is assumed to stay the same.
-const LISTING_LIFETIME: Duration = Duration::from_secs(600);
+const LISTING_LIFETIME: Duration = Duration::from_mins(10);
 
 impl Session {
     pub(super) async fn poll_jobs(&self, names: &[String]) -> Vec<Option<States>> {

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The TTL of a queue and of a released lock.
-const LINGER: Duration = Duration::from_secs(60);
+const LINGER: Duration = Duration::from_mins(1);
 /// A waiter rewrites a queue of this age.
 pub(super) const REFRESH_AFTER: Duration = Duration::from_secs(30);
 /// How often waiting writers rewrite the queue while readers have the lock.

@@ -12,7 +12,7 @@ const MIN_PAUSE: Duration = Duration::from_millis(250);
 /// With jitter, a client still recovers within 3 s.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// A wrong `Retry-After` must not disable the client for good.
-const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
+const MAX_RETRY_AFTER: Duration = Duration::from_mins(5);
 
 /// The kinds of repeated operation. They take turns separately, so that none can starve another.
 #[derive(Clone, Copy)]

@@ -89,7 +89,7 @@ mod tests {
             error.is_lost()
         };
         assert!(is_lost(None));
-        assert!(is_lost(Some(clock.now().plus(Duration::from_secs(3_600)))));
+        assert!(is_lost(Some(clock.now().plus(Duration::from_hours(1)))));
         assert!(!is_lost(Some(clock.now())));
     }
 }

@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// How long a background release is retried.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
+const RELEASE_TIMEOUT: Duration = Duration::from_mins(1);
 const RELEASE_BACKOFF: Backoff = Backoff { first: RETRY_DELAY, cap: Duration::from_millis(500) };
 
 type ByOwner = BTreeMap<OwnerId, Entry>;

@@ -15,7 +15,7 @@ use crate::{
 /// Any shorter fault is routine.
 const BRIEF_FAULT: Duration = super::outage_log::WARN_AFTER;
 /// Covers the rescheduling of a container, and the restart of most machines.
-const RESTART: Duration = Duration::from_secs(60);
+const RESTART: Duration = Duration::from_mins(1);
 /// Limits the reports per outage, because a cause can contain text that changes with every attempt.
 const MAX_CAUSES: usize = 8;
 

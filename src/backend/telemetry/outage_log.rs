@@ -18,9 +18,9 @@ use crate::{
 /// How long a fault must last to be worth a warning.
 pub(crate) const WARN_AFTER: Duration = Duration::from_secs(5);
 /// If nothing reports the end of an outage, a failure after this time begins a new one.
-const MAX_GAP: Duration = Duration::from_secs(60);
+const MAX_GAP: Duration = Duration::from_mins(1);
 /// An overload still grants locks, each of which ends the outage.
-const OVERLOAD_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+const OVERLOAD_WARNING_INTERVAL: Duration = Duration::from_mins(1);
 const NO_QUORUM: &str = "too few nodes are voting";
 const OVERLOAD: &str = "more calls arrive than the nodes can serve";
 

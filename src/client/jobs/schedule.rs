@@ -18,7 +18,7 @@ const MIN_PERIOD: Duration = Duration::from_millis(100);
 /// Even a punctual run needs some time to acquire its lock.
 const MIN_CATCH_UP: Duration = Duration::from_secs(5);
 const FIRST_BACKOFF: Duration = Duration::from_secs(5);
-const MAX_BACKOFF: Duration = Duration::from_secs(300);
+const MAX_BACKOFF: Duration = Duration::from_mins(5);
 const MAX_LAST_PAUSE: Duration = Duration::from_mins(20);
 /// Limits the total attempts, because a replica that crashes restarts its own count.
 const MAX_REPLICAS: u32 = 16;
@@ -105,7 +105,7 @@ impl Schedule {
     fn new(times: Times) -> Self {
         Self {
             times,
-            catch_up: Duration::from_secs(3600),
+            catch_up: Duration::from_hours(1),
             jitter: Duration::ZERO,
             job: String::new(),
             attempts: 3,

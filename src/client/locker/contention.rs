@@ -26,7 +26,7 @@ const RECHECK: Backoff = Backoff { first: Duration::from_millis(50), cap: Durati
 /// The most characters of a holder's identity that an error shows.
 const MAX_IDENTITY: usize = 128;
 /// A holder may be stuck if it is older than this, and than `STUCK_WAITS` wait timeouts.
-const MIN_STUCK_AGE: Duration = Duration::from_secs(60);
+const MIN_STUCK_AGE: Duration = Duration::from_mins(1);
 const STUCK_WAITS: u32 = 4;
 const OWN_ATTEMPT: &str =
     "an earlier attempt of this client may still hold the lock, because a request failed";

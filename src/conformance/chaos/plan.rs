@@ -28,7 +28,7 @@ pub enum Setting {
 impl Setting {
     fn ttl(self) -> Duration {
         if self == Self::LongTtl {
-            Duration::from_secs(60)
+            Duration::from_mins(1)
         } else if self == Self::ShortTtl {
             Duration::from_secs(2)
         } else {

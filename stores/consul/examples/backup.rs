@@ -15,7 +15,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     if let Ok(token) = env::var("CONSUL_HTTP_TOKEN") {
         store = store.token(token);
     }
-    let builder = Locker::builder().store(store.build()?).wait_timeout(Duration::from_secs(60));
+    let builder = Locker::builder().store(store.build()?).wait_timeout(Duration::from_mins(1));
     let locker = builder.connect().await?;
 
     let guard = locker.acquire_fenced("backup").await?;

@@ -28,7 +28,7 @@ const MAX_WATCHES: usize = 32;
 /// How often further waiters poll instead.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a probe checks the write permissions, which takes three Raft commits.
-const WRITE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const WRITE_CHECK_INTERVAL: Duration = Duration::from_mins(1);
 /// The shortest TTL that reliably outlasts a leader election with Consul's default settings.
 const RECOMMENDED_TTL: Duration = Duration::from_secs(45);
 

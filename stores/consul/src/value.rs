@@ -25,10 +25,10 @@ use crate::api::Pair;
 /// The flags that `consul lock` sets, and requires of an existing key.
 pub(crate) const LOCK_FLAGS: u64 = 0x2ddc_cbc0_58a5_0c18;
 const MIN_SESSION_TTL: Duration = Duration::from_secs(10);
-pub(crate) const MAX_SESSION_TTL: Duration = Duration::from_secs(24 * 3_600);
-pub(crate) const MAX_LOCK_DELAY: Duration = Duration::from_secs(60);
+pub(crate) const MAX_SESSION_TTL: Duration = Duration::from_hours(24);
+pub(crate) const MAX_LOCK_DELAY: Duration = Duration::from_mins(1);
 /// The TTL of a foreign entry, because the renewals of `consul lock` do not change its version.
-const UNLIMITED: Duration = Duration::from_secs(36_500 * 24 * 3_600);
+const UNLIMITED: Duration = Duration::from_hours(36_500 * 24);
 
 #[derive(Serialize, Deserialize)]
 struct Document {

@@ -15,7 +15,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         store = store.digest(&user, &password);
     }
     let locker =
-        Locker::builder().store(store).wait_timeout(Duration::from_secs(60)).connect().await?;
+        Locker::builder().store(store).wait_timeout(Duration::from_mins(1)).connect().await?;
 
     println!("acquiring the lock");
     let guard = locker.acquire_fenced("nightly-report").await?;

@@ -65,7 +65,7 @@ fn main() -> ExitCode {
     let plan = Plan {
         recipes: vec![Recipe::Probe, Recipe::Run, Recipe::TryAcquire, Recipe::Election],
         clients: CLIENTS,
-        length: Duration::from_secs(120),
+        length: Duration::from_mins(2),
         pause: Duration::from_millis(200),
         ..Plan::draw(seed, &[])
     };

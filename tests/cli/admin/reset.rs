@@ -20,7 +20,7 @@ fn builder(urls: &[String]) -> LockerBuilder {
 
 async fn run_job(urls: &[String]) -> Once<()> {
     let locker = builder(urls).connect().await.unwrap();
-    let once = locker.once("job", Duration::from_secs(3600), async |_| Ok::<(), ()>(())).await;
+    let once = locker.once("job", Duration::from_hours(1), async |_| Ok::<(), ()>(())).await;
     locker.shutdown().await;
     once.unwrap()
 }

@@ -21,7 +21,7 @@ async fn reset(master: &Server, old: &str) -> Result<usize, ResetError> {
     let plan = urls(&master.url()).prepare_reset(urls(old)).await?;
     // The replicas may have been masters that granted locks with an unrecorded TTL.
     let wait = plan.wait();
-    assert!(wait >= Duration::from_secs(60), "{wait:?}");
+    assert!(wait >= Duration::from_mins(1), "{wait:?}");
 
     let before = master.get(MARKER);
     let skip_wait = async {

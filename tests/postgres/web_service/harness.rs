@@ -141,7 +141,7 @@ pub(super) async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) 
             sleep(POLL).await;
         }
     };
-    assert!(timeout(Duration::from_secs(60), poll).await.is_ok(), "timed out waiting for {what}");
+    assert!(timeout(Duration::from_mins(1), poll).await.is_ok(), "timed out waiting for {what}");
 }
 
 pub(super) async fn until_ready(port: u16) {
@@ -162,7 +162,7 @@ pub(super) async fn send(port: u16, route: &str, body: &str) -> io::Result<TcpSt
 /// Reads until the server closes or resets the connection.
 pub(super) async fn receive(stream: &mut TcpStream) -> String {
     let mut response = String::new();
-    let read = timeout(Duration::from_secs(60), stream.read_to_string(&mut response));
+    let read = timeout(Duration::from_mins(1), stream.read_to_string(&mut response));
     read.await.expect("the server closes the connection").ok();
     response
 }

@@ -20,7 +20,7 @@ use super::process::{find_on_path, free_port, freeze, mortal_command, spawn};
 /// Names the `etcd` binary to test against; without it, the one on the PATH.
 const BINARY_VARIABLE: &str = "QUORUMLOCK_ETCD";
 /// How long a start or an election may take, on a machine that is busy with other tests.
-const START_LIMIT: Duration = Duration::from_secs(60);
+const START_LIMIT: Duration = Duration::from_mins(1);
 
 /// Members on loopback ports.
 ///

@@ -10,7 +10,7 @@ use rand::{rngs::StdRng, seq::SliceRandom};
 
 /// Matches the functions that a client's count must exclude.
 pub const FUNCTIONS: &str = "*Proxy*_proxied_requests";
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 pub struct Proxy {
     listener: TcpListener,

@@ -27,7 +27,7 @@ use crate::{
 pub const MODE: &str = "count-quorum";
 
 const POLL: Duration = Duration::from_millis(10);
-const ADMISSION_TIMEOUT: Duration = Duration::from_secs(60);
+const ADMISSION_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The library emits one event with this target for each second round.
 const SECOND_ROUND: &str = "quorumlock::backend::redis::quorum::token";

@@ -15,7 +15,7 @@ use crate::support::{
 
 /// Implements `ECHO`, which no client sends. Redis exports the symbol even when it is stripped.
 const BOUNDARY: &str = "echoCommand";
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 /// Long, because each poll adds to the count.
 const EXPIRY_POLL: Duration = Duration::from_secs(1);
 /// An upper bound on the keys that belong to no lock, such as the marker.

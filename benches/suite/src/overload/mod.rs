@@ -35,7 +35,7 @@ pub const KINDS: [Kind; 2] = [Kind::Ours, Kind::Rslock];
 const CLIENTS: usize = 50;
 const GIVE_UP_AFTER: Duration = Duration::from_secs(1);
 const STALL: Duration = Duration::from_secs(3);
-const NEVER: Duration = Duration::from_secs(3_600);
+const NEVER: Duration = Duration::from_hours(1);
 
 #[derive(Clone, Copy)]
 enum Load {

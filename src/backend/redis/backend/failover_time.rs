@@ -11,7 +11,7 @@ const ADVISED_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Sentinels ping the master once per second, so they cannot detect a failure reliably in less.
 const MIN_DOWN_AFTER: Duration = Duration::from_secs(1);
 /// A longer TTL would replace the loss of locks with a long quarantine after every failover.
-const MAX_ADVISED_TTL: Duration = Duration::from_secs(60);
+const MAX_ADVISED_TTL: Duration = Duration::from_mins(1);
 
 /// Returns a diagnostic warning if sentinels that wait for `down_after` fail over too late for `ttl`.
 pub(super) fn warning(down_after: Duration, ttl: Duration) -> Option<String> {

@@ -13,8 +13,8 @@ pub(super) const INSPECT_INTERVAL: Duration = Duration::from_millis(200);
 /// the node. The interval then grows.
 pub(super) const MIN_INSPECT_INTERVAL: Duration = Duration::from_millis(20);
 /// The TTL of the stored quarantine time. Scheduled jobs may run a day apart.
-pub(super) const QUARANTINE_RECORD_TTL: Duration = Duration::from_secs(24 * 3600);
+pub(super) const QUARANTINE_RECORD_TTL: Duration = Duration::from_hours(24);
 /// How often a Sentinel or Cluster master is inspected while it refuses locks.
 pub(super) const CONTENDED_INSPECT_INTERVAL: Duration = Duration::from_millis(500);
 /// A larger clock offset logs a warning, because the token floor derives from the clocks.
-pub(super) const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(60);
+pub(super) const MAX_CLOCK_OFFSET: Duration = Duration::from_mins(1);

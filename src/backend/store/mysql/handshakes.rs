@@ -29,7 +29,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Bounds the sockets to a silent server. The oldest are kept, because they fill its listen queue.
 const MAX_KEPT: usize = 128;
 /// Ends the handshakes with a server that has vanished.
-const MAX_AGE: Duration = Duration::from_secs(600);
+const MAX_AGE: Duration = Duration::from_mins(10);
 
 /// Returns a function that connects with the current `options`. Dropping it ends the handshakes.
 pub(super) fn connector(

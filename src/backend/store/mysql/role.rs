@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// How long every call checks the role after a replica was found. Other connections may lead to it too.
-const RECHECK_FOR: Duration = Duration::from_secs(60);
+const RECHECK_FOR: Duration = Duration::from_mins(1);
 const REPLICA: &str = "the server is a running replica, where locks would not exclude the primary's \
     clients; connect to the primary, or if this is the primary in circular replication, add \
     allow-replica=true to the URL or call MySqlStore::allow_replica";

@@ -11,7 +11,7 @@ use tokio_util::sync::DropGuard;
 use super::{MAX_SLEEP, Scheduler};
 use crate::runtime::{Clock, Moment, Mutex};
 
-const REPEAT_AFTER: Duration = Duration::from_secs(24 * 3600);
+const REPEAT_AFTER: Duration = Duration::from_hours(24);
 
 /// A run that was in progress at some time.
 #[derive(Clone, Copy)]

@@ -15,7 +15,7 @@ const MAX_FAILURES: u32 = 3;
 const MAX_MARGIN: Duration = Duration::from_secs(10);
 /// If a partition becomes free this long after the latest failure, the replica may have recovered, and
 /// tries once more.
-const RETRY_AFTER: Duration = Duration::from_secs(60);
+const RETRY_AFTER: Duration = Duration::from_mins(1);
 
 struct Streak {
     failures: u32,

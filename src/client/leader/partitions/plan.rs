@@ -16,7 +16,7 @@ use crate::runtime::Moment;
 pub(super) const INTERVAL: Duration = Duration::from_secs(2);
 /// The time in which partitions move, apart from the drain timeout.
 const MOVE_TIME: Duration = Duration::from_secs(10);
-const MAX_REJOIN_DELAY: Duration = Duration::from_secs(240);
+const MAX_REJOIN_DELAY: Duration = Duration::from_mins(4);
 
 /// Returns the share of the member that joined after `rank` others.
 pub(super) fn share(partitions: usize, members: usize, rank: usize) -> usize {

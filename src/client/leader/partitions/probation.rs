@@ -13,11 +13,11 @@ use std::{collections::BTreeMap, mem, time::Duration};
 use crate::runtime::Moment;
 
 /// How long a member is new, apart from the TTL for which a crashed one stays listed.
-const TRIAL: Duration = Duration::from_secs(60);
+const TRIAL: Duration = Duration::from_mins(1);
 /// How long new members go uncounted after a single early exit, apart from the TTL.
 const AFTER_ONE_EXIT: Duration = Duration::from_secs(20);
 /// The same after a further exit within this time. Exceeds Kubernetes' longest restart delay.
-const AFTER_FURTHER_EXITS: Duration = Duration::from_secs(600);
+const AFTER_FURTHER_EXITS: Duration = Duration::from_mins(10);
 
 /// Sorts by the time of joining.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -16,7 +16,7 @@ use super::{
 use crate::{FencedGuard, FencingToken, LockGuard, Once, OnceError, Schedule};
 
 /// Its next occurrence is in 2069.
-const NEVER: Duration = Duration::from_secs(50 * 365 * 24 * 3600);
+const NEVER: Duration = Duration::from_hours(50 * 365 * 24);
 
 /// How a run of a one-off job ended.
 enum Run {
@@ -44,7 +44,7 @@ pub(super) async fn once(client: &Client) {
 
     // The completion record must outlast the name's use and any clock step, or the job could
     // repeat.
-    let retention = (plan.ttl * 10).max(Duration::from_secs(600));
+    let retention = (plan.ttl * 10).max(Duration::from_mins(10));
     let call = async {
         match client.locker.once(&name, retention, job).await {
             Ok(Once::Ran(())) => Ok(Run::Recorded),

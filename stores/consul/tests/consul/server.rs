@@ -23,7 +23,7 @@ use tempfile::TempDir;
 use tokio::time::sleep;
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
-pub(crate) const HOUR: Duration = Duration::from_secs(3_600);
+pub(crate) const HOUR: Duration = Duration::from_hours(1);
 /// Bounds every wait for a condition.
 pub(crate) const LIMIT: Duration = Duration::from_secs(90);
 

@@ -11,8 +11,8 @@ use tokio::time::{sleep, timeout};
 use zookeeper_client::Client;
 
 /// Bounds every wait for a condition.
-pub(crate) const LIMIT: Duration = Duration::from_secs(60);
-pub(crate) const HOUR: Duration = Duration::from_secs(3_600);
+pub(crate) const LIMIT: Duration = Duration::from_mins(1);
+pub(crate) const HOUR: Duration = Duration::from_hours(1);
 
 pub(crate) async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     timeout(LIMIT, future).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"))

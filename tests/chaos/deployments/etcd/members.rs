@@ -14,7 +14,7 @@ pub(super) const ALL: [usize; 3] = [0, 1, 2];
 const ELECTION_TIMEOUT_MS: &str = "1500";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(100);
-const LIMIT: Duration = Duration::from_secs(120);
+const LIMIT: Duration = Duration::from_mins(2);
 
 pub(super) struct Members(pub(super) Etcds);
 

@@ -19,7 +19,7 @@ use crate::support::{
     wall_clock::{WallClock, build_shim},
 };
 
-const REPLICATION_LIMIT: Duration = Duration::from_secs(60);
+const REPLICATION_LIMIT: Duration = Duration::from_mins(1);
 
 pub(super) struct Pair {
     /// The clients' address.

@@ -14,7 +14,7 @@ use crate::support::{
 };
 
 const DEFAULT_TTL: Duration = Duration::from_secs(10);
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_mins(1);
 
 /// Simulates a short-lived program that locks once.
 async fn program(builder: LockerBuilder) {

@@ -22,7 +22,7 @@ const MAX_TTL: Duration = Duration::from_secs(2);
 /// The quarantine, including the drift allowance.
 const WAIT: Duration = Duration::from_millis(2_022);
 /// A maximum TTL so long that a node voting within [`LIMIT`] must have skipped quarantine.
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_mins(1);
 const KEEPS_ALL: [&str; 4] = ["--appendonly", "yes", "--appendfsync", "always"];
 const MARKER: &str = "quorumlock:marker";
 

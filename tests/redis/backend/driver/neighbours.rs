@@ -14,7 +14,7 @@ use crate::support::{Server, admit::Admitted, eventually, timing::LIMIT};
 /// Holds 20 locks for longer than their TTL while 5,000 tasks lock other names in a loop.
 async fn held_locks_survive_load(waits: bool) {
     let (server, ttl) = (Server::start(), Duration::from_secs(6));
-    let builder = Locker::builder().new_fleet().ttl(ttl).wait_timeout(Duration::from_secs(120));
+    let builder = Locker::builder().new_fleet().ttl(ttl).wait_timeout(Duration::from_mins(2));
     let locker = builder.urls(&server.url()).connect().await.unwrap();
     let held =
         join_all((0..20).map(async |n| locker.acquire(&format!("held{n}")).await.unwrap())).await;

@@ -28,7 +28,7 @@ fn admitted_by_version_1(fleet: &Fleet, server: &Server, run_id: &str) {
     );
     server.set_raw(MARKER, &marker, None);
     server.set_raw("quorumlock:max", "128", None);
-    server.set_raw("quorumlock:fence:orders:42", "70", Some(Duration::from_secs(60)));
+    server.set_raw("quorumlock:fence:orders:42", "70", Some(Duration::from_mins(1)));
 }
 
 #[tokio::test(flavor = "multi_thread")]

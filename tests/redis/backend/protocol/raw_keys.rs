@@ -11,7 +11,7 @@ use crate::support::{
     futures::eventually_async,
 };
 
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_mins(1);
 const ID: &str = "0123456789abcdef0123456789abcdef";
 
 pub(crate) fn builder(urls: &str) -> LockerBuilder {

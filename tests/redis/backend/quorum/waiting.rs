@@ -33,7 +33,7 @@ const CAP: Duration = Duration::from_secs(3);
 /// Shorter than the retry interval. The simulation checks the exact latency.
 const PROMPTLY: Duration = Duration::from_millis(1_500);
 /// A TTL long enough that no renewal occurs during a test.
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_mins(1);
 
 fn builder() -> LockerBuilder {
     client::builder().max_ttl(LONG)

@@ -52,7 +52,7 @@ async fn editor_overwrites_an_unseen_write_unless_it_loads_with_a_token() {
     let without_token = async |locker: &Locker, _: &FenceConnection, server: &Server| {
         let guard = locker.try_acquire("page:7").await.unwrap();
         let text = server.get("page:7").unwrap_or_default().into_bytes();
-        (text, guard.detach(Duration::from_secs(600)).await.unwrap().to_string())
+        (text, guard.detach(Duration::from_mins(10)).await.unwrap().to_string())
     };
     assert!(late_write_is_accepted(without_token).await);
 }

@@ -26,7 +26,7 @@ const ROUND_TRIP: Duration = Duration::from_millis(2);
 const CAP: Duration = Duration::from_millis(2_010);
 const KEY: &str = "quorumlock:lock:r";
 /// Long enough that no renewal occurs during a test.
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_mins(1);
 
 async fn process(cluster: &SimCluster) -> (SimClient, Locker) {
     process_with(cluster, new_fleet().max_ttl(LONG)).await
@@ -52,7 +52,7 @@ async fn pass_on(locker: &Locker, held: LockGuard, waiters: usize) -> Vec<usize>
         .map(|number| {
             let (locker, got_in) = (locker.clone(), Arc::clone(&got_in));
             tokio::spawn(async move {
-                let options = LockOptions::new().wait_timeout(Duration::from_secs(600));
+                let options = LockOptions::new().wait_timeout(Duration::from_mins(10));
                 let guard = locker.with_options(options).acquire("r").await.unwrap();
                 got_in.lock().unwrap().push(number);
                 guard.release().await.unwrap();

@@ -85,7 +85,7 @@ async fn successor_leads_immediately_after_a_clean_exit() {
     for name in 0..3 {
         replica(&cluster, name, 20, &steps).await;
     }
-    sleep(Duration::from_secs(60)).await;
+    sleep(Duration::from_mins(1)).await;
     assert_one_at_a_time(&steps);
     let steps = steps.lock().unwrap();
     let changes: Vec<_> = steps.windows(2).filter(|pair| pair[0].2 != pair[1].2).collect();
@@ -109,7 +109,7 @@ async fn election_waits_for_a_quorum_and_warns_once() {
     // being installed.
     tracing::callsite::rebuild_interest_cache();
     (0..2).for_each(|node| client.set_link(node, LinkFaults::partitioned()));
-    sleep(Duration::from_secs(600)).await;
+    sleep(Duration::from_mins(10)).await;
     let stopped = Instant::now() - steps.lock().unwrap().last().unwrap().0;
     assert!(stopped > Duration::from_secs(589), "the leader continued after the loss: {stopped:?}");
     let messages = warnings.messages();
@@ -157,7 +157,7 @@ async fn losses_are_logged_with_their_cause_and_max_hold_warns_once() {
     timeout(5 * TTL, locker.lead_with("r", term)).await.unwrap_err();
     assert_eq!((count("reached max_hold"), count("ends every term")), (3, 1));
 
-    let hourly = Schedule::every(Duration::from_secs(3_600));
+    let hourly = Schedule::every(Duration::from_hours(1));
     let job = locker
         .schedule("job", hourly, async |_, _| std::future::pending::<Result<(), &str>>().await);
     tokio::select! {

@@ -11,7 +11,7 @@ use std::{thread, time::Duration};
 
 use super::{Server, eventually};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const LIMIT: Duration = Duration::from_mins(1);
 /// A master sends its data to a new replica at once.
 const NO_DELAY: [&str; 2] = ["--repl-diskless-sync-delay", "0"];
 

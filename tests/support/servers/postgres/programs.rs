@@ -17,7 +17,7 @@ const BINARY_VARIABLE: &str = "QUORUMLOCK_POSTGRES";
 /// Debian installs each major version here, outside the PATH.
 const DEBIAN: &str = "/usr/lib/postgresql";
 /// How long a server may take to be ready, on a machine that is busy with other tests.
-const START_LIMIT: Duration = Duration::from_secs(60);
+const START_LIMIT: Duration = Duration::from_mins(1);
 
 /// Starts a server and waits until it is ready.
 #[track_caller]

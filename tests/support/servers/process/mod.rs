@@ -30,7 +30,7 @@ const PORTS_FROM: u16 = 10_000;
 const PORTS: u64 = 22_000;
 const PORT_PROBES: u32 = 100;
 
-const FREEZE_LIMIT: Duration = Duration::from_secs(60);
+const FREEZE_LIMIT: Duration = Duration::from_mins(1);
 
 /// Returns a free TCP port. Reserves it against other tests by binding the same UDP port until this
 /// process exits.

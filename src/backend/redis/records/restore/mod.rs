@@ -58,7 +58,7 @@ const RETRY: Backoff = Backoff { first: Duration::from_millis(200), cap: Duratio
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Once the progress expires, the node is scanned again.
-const PROGRESS_TTL: Duration = Duration::from_secs(400 * 24 * 3600);
+const PROGRESS_TTL: Duration = Duration::from_hours(400 * 24);
 
 struct RecordName {
     kind: RecordKind,

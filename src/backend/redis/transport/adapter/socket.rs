@@ -42,7 +42,7 @@ use crate::{
 const NOTIFICATION_BUFFER: usize = 128;
 
 /// A firewall or load balancer may drop a connection that is idle for longer, without notice.
-pub(crate) const MAX_IDLE: Duration = Duration::from_secs(60);
+pub(crate) const MAX_IDLE: Duration = Duration::from_mins(1);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 

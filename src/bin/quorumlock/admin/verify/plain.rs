@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// Bounds the memory for latency samples.
-const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
+const MAX_DURATION: Duration = Duration::from_hours(24);
 
 const PACE: Pace = Pace { poll: Duration::from_millis(200), turn: Duration::from_millis(50) };
 

@@ -7,7 +7,7 @@ use super::*;
 use crate::fixture::{connect_with, new_cluster};
 
 const JOBS: usize = 260;
-const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+const YEAR: Duration = Duration::from_hours(365 * 24);
 
 /// Schedules idle jobs, and returns the indices of those that have run.
 async fn schedule(locker: &Locker, jobs: usize) -> Arc<Mutex<Vec<usize>>> {

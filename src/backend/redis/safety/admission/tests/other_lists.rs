@@ -2,7 +2,7 @@
 
 use super::*;
 
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 
 /// Three empty nodes, of which the first has been admitted to a fleet of these `members`.
 fn beside(members: &str, change: impl FnOnce(&mut Marker)) -> Case {

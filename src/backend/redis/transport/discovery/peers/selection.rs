@@ -20,7 +20,7 @@ pub(in super::super) const REFRESH: Duration = Duration::from_secs(2);
 /// How many Cluster nodes a refresh covers besides the master's replicas.
 const REFRESHED_OTHERS: usize = 2;
 /// How long a refresh stays with the same two nodes, because each change opens new connections.
-const ROTATION: Duration = Duration::from_secs(60);
+const ROTATION: Duration = Duration::from_mins(1);
 /// Bounds the connections to an unresponsive peer. The driver runs two confirmations and one
 /// inspection at a time.
 const MAX_IN_FLIGHT: usize = 3;

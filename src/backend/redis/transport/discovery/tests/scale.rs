@@ -90,7 +90,7 @@ fn refresh_covers_the_replica_and_two_other_nodes_in_turn() {
 
     let mut refreshed = BTreeSet::new();
     for _ in 0..3 {
-        client.now += Duration::from_secs(60);
+        client.now += Duration::from_mins(1);
         let (_, queried) = client.query(Scope::Minimal);
         client.now += REFRESH;
         assert_eq!(client.query(Scope::Minimal).1, queried, "no new connections within a minute");
@@ -127,7 +127,7 @@ fn connections_stay_open_while_rounds_are_often_slow() {
     };
     assert!(!keeps_all(false, REFRESH) && !keeps_all(true, REFRESH));
     assert!(keeps_all(true, REFRESH));
-    assert!(!keeps_all(false, Duration::from_secs(60)));
+    assert!(!keeps_all(false, Duration::from_mins(1)));
 }
 
 #[test]

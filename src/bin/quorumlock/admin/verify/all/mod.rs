@@ -48,7 +48,7 @@ use crate::{
 };
 
 /// Bounds the memory for the history, and the time to check it.
-const MAX_DURATION: Duration = Duration::from_secs(3600);
+const MAX_DURATION: Duration = Duration::from_hours(1);
 /// A client can open 17 connections to MySQL and 4 to PostgreSQL, but only one to a Redis node.
 const MAX_CLIENTS_WITHOUT_REDIS: u8 = 4;
 

@@ -122,7 +122,9 @@ check_error! {
 }
 
 fn advice(error: &tokio_postgres::Error) -> &'static str {
-    error.as_db_error().map_or("", |error| sql_rules::advice(error.code().code(), error.message()))
+    error
+        .as_db_error()
+        .map_or_default(|error| sql_rules::advice(error.code().code(), error.message()))
 }
 
 fn is_retryable(error: &tokio_postgres::Error) -> bool {

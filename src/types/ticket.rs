@@ -73,7 +73,7 @@ impl TicketId {
 
 pub(crate) fn fingerprint(parts: &[&str]) -> u64 {
     let digest = sha1_smol::Sha1::from(parts.join("\0")).digest().bytes();
-    digest.first_chunk().copied().map_or(0, u64::from_be_bytes)
+    digest.first_chunk().copied().map_or_default(u64::from_be_bytes)
 }
 
 impl Ticket {

@@ -1,7 +1,6 @@
 //! The credentials callback, for rotating passwords and IAM tokens.
 
 use std::{
-    convert::Infallible,
     future::{pending, ready},
     sync::{
         Arc, Mutex,
@@ -45,7 +44,7 @@ impl Vault {
         builder.credentials(move |address: String| {
             vault.requests.lock().unwrap().push(address);
             let password = vault.password.lock().unwrap().clone();
-            ready(Ok::<_, Infallible>(Credentials::new("app", password)))
+            ready(Ok::<_, !>(Credentials::new("app", password)))
         })
     }
 
@@ -64,9 +63,9 @@ async fn callback_receives_the_address_of_each_node() {
     for server in &fleet {
         set_user(server, "app", &server.addr());
     }
-    let builder = builder().nodes(fleet.urls()).credentials(|address: String| {
-        ready(Ok::<_, Infallible>(Credentials::new("app", address)))
-    });
+    let builder = builder()
+        .nodes(fleet.urls())
+        .credentials(|address: String| ready(Ok::<_, !>(Credentials::new("app", address))));
     let client = assert_locks_work(builder).await;
     eventually("all nodes to vote", LIMIT, || all_vote(&client));
 }
@@ -131,7 +130,7 @@ async fn hanging_callback_is_retried() {
             if hangs {
                 pending::<()>().await;
             }
-            Ok::<_, Infallible>(Credentials::password("admin"))
+            Ok::<_, !>(Credentials::password("admin"))
         }
     });
     let client = assert_locks_work(builder.connect_timeout(SHORT_TIMEOUT)).await;
@@ -153,8 +152,7 @@ async fn failing_callback_is_named_in_the_error() {
 #[tokio::test(flavor = "multi_thread")]
 async fn hanging_callback_is_named_in_the_error() {
     let server = protected_server();
-    let builder =
-        single(server.url()).credentials(|_: String| pending::<Result<Credentials, Infallible>>());
+    let builder = single(server.url()).credentials(|_: String| pending::<Result<Credentials, !>>());
     let error = connect_error(builder).await.to_string();
     assert!(error.contains("credentials"), "{error}");
 }
@@ -164,9 +162,8 @@ async fn password_from_the_callback_is_not_printed() {
     capture_logs();
     assert_no_password(&format!("{:?}", Credentials::new("app", password(" ", ","))));
     let server = protected_server();
-    let builder = single(server.url()).credentials(|_: String| {
-        ready(Ok::<_, Infallible>(Credentials::password(password(" ", ","))))
-    });
+    let builder = single(server.url())
+        .credentials(|_: String| ready(Ok::<_, !>(Credentials::password(password(" ", ",")))));
     let error = connect_error(builder).await;
     assert_no_password(&render(&error));
 }
@@ -181,7 +178,7 @@ async fn user_that_loses_its_permissions_is_replaced() {
     let settings = single(server.url()).ttl(LIMIT).max_ttl(LIMIT).renew_every(MS(200));
     let settings = settings.credentials(move |_| {
         counted.fetch_add(1, SeqCst);
-        ready(Ok::<_, Infallible>(Credentials::new(*current.lock().unwrap(), "secret")))
+        ready(Ok::<_, !>(Credentials::new(*current.lock().unwrap(), "secret")))
     });
     set_user(&server, "first", "secret");
     let locker = settings.connect().await.unwrap();

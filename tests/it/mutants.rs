@@ -49,7 +49,7 @@ fn slow_tests() -> Vec<(String, String)> {
             ["tests", suite, modules @ ..] => (*suite, modules),
             _ => continue,
         };
-        let module = modules.strip_suffix(&["mod"]).unwrap_or(modules).join("::");
+        let module = modules.trim_suffix(&["mod"]).join("::");
 
         let text = read(file);
         for rest in text.split("#[ignore = \"slow\"]").skip(1) {

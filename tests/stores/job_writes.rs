@@ -1,6 +1,6 @@
 //! The writes with which many replicas share a job.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use quorumlock::{Schedule, sim::SimCluster};
 use tokio::{sync::watch, task::JoinSet, time::sleep};
@@ -22,7 +22,7 @@ async fn writes_of_one_occurrence(replicas: usize, duration: Duration) -> usize 
         let job = async move |_: &_, _| {
             runs.send_modify(|runs| *runs += 1);
             sleep(duration).await;
-            Ok::<_, Infallible>(())
+            Ok::<_, !>(())
         };
         tasks.spawn(async move { locker.schedule("job", Schedule::every(MINUTE), job).await });
     }

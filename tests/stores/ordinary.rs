@@ -3,7 +3,7 @@
 //! Each row takes some locks, and then runs every [`Program`] beside them. No row may lose a
 //! lock, or fail a program that works with a released version.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use futures::{StreamExt, future::join_all, stream};
 use quorumlock::{
@@ -105,7 +105,7 @@ async fn runs_a_job(locker: &Locker) -> bool {
     let ran = Notify::new();
     let job = async |_: &_, _| {
         ran.notify_one();
-        Ok::<_, Infallible>(())
+        Ok::<_, !>(())
     };
     let every = Schedule::every(Duration::from_secs(5));
     let until_run = locker.schedule_until("job", every, ran.notified(), job);

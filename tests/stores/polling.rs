@@ -2,7 +2,6 @@
 
 use std::{
     cell::Cell,
-    convert::Infallible,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -28,7 +27,7 @@ use crate::{
 async fn beside_jobs(locker: &Locker, jobs: u32, runs: &Cell<u32>, test: impl Future<Output = ()>) {
     let job = async |_: &_, _| {
         runs.set(runs.get() + 1);
-        Ok::<(), Infallible>(())
+        Ok::<(), !>(())
     };
     let schedule = async |index: u32| {
         sleep(MS(10) * index).await;
@@ -103,7 +102,7 @@ fn idle_week_in_memory_takes_few_wake_ups() {
         let locker = Locker::open("memory://").await.unwrap();
         let job = async |_: &_, _| {
             runs.set(runs.get() + 1);
-            Ok::<(), Infallible>(())
+            Ok::<(), !>(())
         };
         let mut holders = locker.watch_holder("leader").skip(1);
         tokio::select! {
@@ -122,7 +121,7 @@ async fn idle_job_in_memory_sees_triggers_even_if_they_arrive_during_a_run() {
         runs.set(runs.get() + 1);
         // The outcome of a run that loses its lock changes no record.
         sleep(MINUTE).await;
-        Ok::<(), Infallible>(())
+        Ok::<(), !>(())
     };
     let test = async {
         sleep(HOUR).await;

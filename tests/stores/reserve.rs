@@ -1,6 +1,6 @@
 //! Elections and jobs work on a client that cannot renew many more locks.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use quorumlock::{Election, LockOptions, Locker, Schedule};
 use tokio::{
@@ -47,7 +47,7 @@ async fn full_client_leads_and_runs_jobs() {
     let ran = Notify::new();
     let job = async |_: &_, _| {
         ran.notify_one();
-        Ok::<_, Infallible>(())
+        Ok::<_, !>(())
     };
     let until_run = locker.schedule_until("job", Schedule::every(TTL), ran.notified(), job);
     timeout(2 * TTL, until_run).await.unwrap().unwrap();

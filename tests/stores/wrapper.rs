@@ -2,7 +2,6 @@
 
 use std::{
     cell::Cell,
-    convert::Infallible,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -73,7 +72,7 @@ async fn requested_run_starts_although_the_idle_job_does_not_poll() {
     let runs = Cell::new(0);
     let job = async |_: &_, _| {
         runs.set(runs.get() + 1);
-        Ok::<(), Infallible>(())
+        Ok::<(), !>(())
     };
     let test = async {
         let renewed = direct.acquire("unrelated").await.unwrap();

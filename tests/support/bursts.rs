@@ -1,6 +1,6 @@
 //! Bursts of simultaneous calls, beside a lock that the same client holds.
 
-use std::{convert::Infallible, error::Error, time::Duration};
+use std::{error::Error, time::Duration};
 
 use futures::{StreamExt, future::join_all};
 use quorumlock::{
@@ -217,7 +217,7 @@ impl Burst {
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-const DONE: Result<(), Infallible> = Ok(());
+const DONE: Result<(), !> = Ok(());
 const PERMITS: usize = 4;
 
 /// Returns `None` if the name is held.
@@ -235,7 +235,7 @@ async fn hold(locker: &Locker, name: &str) -> (LockGuard, AllGuard) {
     (lock, permits)
 }
 
-async fn sample_validity(guard: &LockGuard, least: &mut Duration) -> Infallible {
+async fn sample_validity(guard: &LockGuard, least: &mut Duration) -> ! {
     loop {
         *least = guard.remaining().min(*least);
         sleep(MS(20)).await;

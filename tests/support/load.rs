@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -43,7 +42,7 @@ impl Call {
                 Err(error) => return Err(message(error)),
             },
             Self::Once => {
-                let job = async |_: &mut _| Ok::<_, Infallible>(());
+                let job = async |_: &mut _| Ok::<_, !>(());
                 locker.once(name, Duration::from_secs(1), job).await.map_err(message)?
                     == Once::Ran(())
             }

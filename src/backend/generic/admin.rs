@@ -97,7 +97,7 @@ impl Session {
         waiters: Waiters,
     ) -> Result<Vec<Vec<Holder>>, NodeFailure> {
         let read = |index: usize| async move {
-            self.holders_of(names.get(index).map_or("", String::as_str), waiters).await
+            self.holders_of(names.get(index).map_or_default(String::as_str), waiters).await
         };
         let reads = stream::iter(0..names.len()).map(read);
         reads.buffered(self.calls.profile.concurrency).try_collect().await

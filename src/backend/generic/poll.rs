@@ -140,7 +140,7 @@ fn should_list(names: usize, entries: usize) -> bool {
 }
 
 fn common_prefix(names: &[String]) -> &str {
-    let mut prefix = names.first().map_or("", String::as_str);
+    let mut prefix = names.first().map_or_default(String::as_str);
     for name in names {
         while !name.starts_with(prefix) {
             let mut rest = prefix.chars();

@@ -75,7 +75,7 @@ impl LocalQueues {
     /// The number of tasks in the queue for `key`, with or without a turn.
     pub(crate) fn len(&self, key: &Key) -> usize {
         let queues = self.by_key.lock();
-        queues.get(key).map_or(0, |queue| Arc::strong_count(queue).saturating_sub(1))
+        queues.get(key).map_or_default(|queue| Arc::strong_count(queue).saturating_sub(1))
     }
 
     /// Records that the servers have reported `key` as held.

@@ -157,7 +157,7 @@ impl Session {
         let mut names = BTreeSet::new();
         loop {
             // Each page continues after the greatest name so far.
-            let last_name = names.last().map_or("", String::as_str);
+            let last_name = names.last().map_or_default(String::as_str);
             let after = self.key(kind, last_name);
 
             // UTF-8 never contains 0xff, so `BETWEEN` matches exactly the keys that begin with

@@ -117,7 +117,7 @@ impl Replication {
 
         // Columns 0 and 1 are the same in every row. A wait that this client has recently terminated no
         // longer appears there, but also counts as a stall.
-        let first = |column| rows.first().map_or("", |row| text(row, column));
+        let first = |column| rows.first().map_or_default(|row| text(row, column));
         Ok(Self {
             required: Requirement::parse(&from_hex(first(0))),
             clients: rows.iter().filter_map(Client::parse).collect(),

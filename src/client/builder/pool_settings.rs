@@ -88,7 +88,7 @@ fn destination(options: &PgConnectOptions) -> String {
             // Unlike libpq, sqlx ignores the roots in the other modes.
             "sslrootcert" if !verifies => {}
             // This includes any parameter that a later sqlx adds, so that the parser refuses it.
-            _ => text += &keyword(&key, value.strip_prefix("file: ").unwrap_or(&value)),
+            _ => text += &keyword(&key, value.trim_prefix("file: ")),
         }
     }
     text

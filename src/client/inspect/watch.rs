@@ -180,7 +180,7 @@ impl Watch {
         };
 
         // Update the expiry even if the holder is the same, because it may have renewed its lock.
-        self.record_expiry(sent, holder.as_ref().map_or(Duration::ZERO, Holder::remaining));
+        self.record_expiry(sent, holder.as_ref().map_or_default(Holder::remaining));
         Ok(self.report_if_changed(holder))
     }
 

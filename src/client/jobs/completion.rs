@@ -60,7 +60,7 @@ impl Locker {
         let completion = Completion { key, retention, finished: clock.now(), elapsed };
         // Retries need a time limit, because a full server may keep renewing the lock but reject
         // the record.
-        let ttl = self.default_params().map_or(Duration::ZERO, |params| params.ttl);
+        let ttl = self.default_params().map_or_default(|params| params.ttl);
         let retry_for = guard.remaining().max(ttl);
 
         let task = async move {

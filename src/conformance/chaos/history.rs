@@ -392,7 +392,7 @@ impl History {
 
     /// Returns the time of the last entry.
     pub fn end(&self) -> Micros {
-        self.entries.last().map_or(0, |entry| entry.at)
+        self.entries.last().map_or_default(|entry| entry.at)
     }
 
     /// Returns a header line, and then one entry per line.

@@ -84,7 +84,7 @@ fn contents(path: &Path) -> io::Result<Vec<u8>> {
     if file.limit() == 0 {
         return Err(io::Error::other("it must be smaller than 64 MiB"));
     }
-    Ok(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&bytes).to_vec())
+    Ok(bytes.trim_prefix(BYTE_ORDER_MARK).to_vec())
 }
 
 fn unreadable(label: &str, error: &io::Error) -> String {

@@ -1,7 +1,6 @@
 //! Users that are replaced while their sessions stay open, as Vault does at the end of each lease.
 
 use std::{
-    convert::Infallible,
     future::ready,
     sync::{Arc, Mutex},
 };
@@ -35,7 +34,7 @@ impl Vault {
         builder(&url_of(server.port())).credentials(move |_| {
             let (user, logins) = &mut *vault.0.lock().unwrap();
             *logins += 1;
-            ready(Ok::<_, Infallible>(Credentials::new(&*user, "unused")))
+            ready(Ok::<_, !>(Credentials::new(&*user, "unused")))
         })
     }
 

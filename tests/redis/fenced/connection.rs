@@ -2,7 +2,6 @@
 
 use std::{
     assert_matches,
-    convert::Infallible,
     future::ready,
     sync::{Arc, Mutex},
 };
@@ -54,10 +53,10 @@ async fn denied_user_is_replaced_from_the_callback() {
     }
     let user = Arc::new(Mutex::new("old"));
     let current = Arc::clone(&user);
-    let redis =
-        FenceConnection::new(&server.url()).unwrap().timeout(LIMIT).credentials(move |_| {
-            ready(Ok::<_, Infallible>(Credentials::new(*current.lock().unwrap(), "pw")))
-        });
+    let redis = FenceConnection::new(&server.url())
+        .unwrap()
+        .timeout(LIMIT)
+        .credentials(move |_| ready(Ok::<_, !>(Credentials::new(*current.lock().unwrap(), "pw"))));
     claim(&redis).await.unwrap();
 
     *user.lock().unwrap() = "new";

@@ -1,7 +1,6 @@
 //! Many calls for one name, on servers that they can overload.
 
 use std::{
-    convert::Infallible,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -50,7 +49,7 @@ impl Recipe {
         };
         let job = async |_: &mut _| {
             work().await;
-            Ok::<_, Infallible>(())
+            Ok::<_, !>(())
         };
         match self {
             // The Guide advises a wait that ends before the caller gives up.

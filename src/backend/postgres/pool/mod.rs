@@ -245,7 +245,7 @@ impl Pool {
         share: Option<Share>,
     ) -> oneshot::Receiver<Result<Reply, NodeFailure>> {
         let [first, second, third] = &self.general;
-        let (queue, class) = match call.queue.map_or(0, |index| self.position_of(index)) {
+        let (queue, class) = match call.queue.map_or_default(|index| self.position_of(index)) {
             _ if call.is_reserved => (&self.reserved, Class::Renewal),
             0 => (first, Class::Acquire),
             1 => (second, Class::Acquire),

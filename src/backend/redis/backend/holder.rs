@@ -86,7 +86,7 @@ fn quorum_holders(responses: &[Response], nodes: usize) -> impl Iterator<Item = 
         let remaining = keys.remaining.get(quorum(nodes).saturating_sub(1)).copied()?;
 
         Some(Holder {
-            identity: value.split_once('@').map_or("", |(_, identity)| identity).to_owned(),
+            identity: value.split_once('@').map_or_default(|(_, identity)| identity).to_owned(),
             owner: value,
             remaining,
             waiters: None,

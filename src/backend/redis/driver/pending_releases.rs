@@ -47,7 +47,7 @@ impl Release {
     /// The approximate size of the request, which names the owner, the lock, its counter and its queue.
     pub(super) fn bytes(&self) -> usize {
         let key = self.key();
-        let identity = key.identity().map_or(0, str::len);
+        let identity = key.identity().map_or_default(str::len);
         key.as_str().len().saturating_mul(3).saturating_add(identity).saturating_add(OVERHEAD_BYTES)
     }
 }

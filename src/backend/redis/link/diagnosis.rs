@@ -86,7 +86,7 @@ fn diagnosis(info: &str, denied: &str, client_unix_ms: u64, is_mirrored: bool) -
     let server = Inspection::parse(info, None);
     // A final `TIME` is not an ACL permission: the server forbids that command in scripts.
     let forbids_time = denied.ends_with("TIME");
-    let missing = denied.strip_suffix("TIME").unwrap_or(denied).trim_end();
+    let missing = denied.trim_suffix("TIME").trim_end();
     let clock_offset = server.unix_ms.map(|ms| Duration::from_millis(ms.abs_diff(client_unix_ms)));
 
     let mut problems = Vec::new();

@@ -30,7 +30,7 @@ pub(crate) fn owners(value: &str, remaining: Duration) -> Vec<KeyOwner> {
     };
 
     let entries: Vec<_> = list.split('\t').filter_map(parse_entry).collect();
-    let last_deadline = entries.last().map_or(Duration::ZERO, |(_, deadline)| *deadline);
+    let last_deadline = entries.last().map_or_default(|(_, deadline)| *deadline);
     let mut readers = Vec::new();
     for (value, deadline) in entries {
         if let Some(remaining) = remaining.checked_sub(last_deadline.saturating_sub(deadline)) {

@@ -176,7 +176,7 @@ impl Database {
             is_inaccessible && matches!(self.connections, Connections::Shared(_));
 
         // A missing file has the ID 0, so a deletion also counts as a replacement.
-        let id = metadata.as_ref().map_or(0, file_id);
+        let id = metadata.as_ref().map_or_default(file_id);
         let has_other_id = known.is_some_and(|old| old.id != id);
         if has_other_id && !keeps_known_file {
             *known = Some(KnownFile { id, replaced: Some(Clock::System.now()) });

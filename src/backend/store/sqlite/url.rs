@@ -6,8 +6,8 @@ use percent_encoding::percent_decode_str;
 
 /// Returns the path in a URL that starts with `sqlite:`, or the reason why it is invalid.
 pub(crate) fn parse(url: &str) -> Result<PathBuf, &'static str> {
-    let rest = url.split_once(':').map_or("", |(_, rest)| rest);
-    let rest = rest.strip_prefix("//").unwrap_or(rest);
+    let rest = url.split_once(':').map_or_default(|(_, rest)| rest);
+    let rest = rest.trim_prefix("//");
     let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
     let path = percent_decode_str(path).decode_utf8().map_err(|_| "the path is not UTF-8")?;
 

@@ -35,7 +35,7 @@ impl Failures {
     }
 
     pub(super) fn record_quick_failure(&mut self, partition: usize, now: Moment) {
-        let earlier = self.streaks.get(&partition).map_or(0, |streak| streak.failures);
+        let earlier = self.streaks.get(&partition).map_or_default(|streak| streak.failures);
         self.streaks.insert(partition, Streak { failures: earlier.saturating_add(1), latest: now });
     }
 

@@ -54,7 +54,7 @@ pub fn timeline(history: &History, findings: &[Finding]) -> String {
 }
 
 fn short_name<'a>(history: &History, lock: &'a str) -> &'a str {
-    lock.strip_prefix(&history.plan.prefix).unwrap_or(lock)
+    lock.trim_prefix(&history.plan.prefix)
 }
 
 fn client_name(client: ClientId) -> String {

@@ -1,6 +1,6 @@
 //! Which ends of a lock are counted and logged as losses.
 
-use std::{convert::Infallible, future::pending};
+use std::future::pending;
 
 use metrics_exporter_prometheus::PrometheusBuilder;
 use quorumlock::{
@@ -119,7 +119,7 @@ async fn expiry_without_renewal_is_a_loss_only_after_extend() {
 #[tokio::test(start_paused = true)]
 async fn elections_jobs_and_partitions_are_labelled_with_their_names() {
     let locker = Locker::open("memory://").await.unwrap();
-    let endless = async || pending::<Result<(), Infallible>>().await;
+    let endless = async || pending::<Result<(), !>>().await;
     let mut service = Box::pin(async {
         tokio::join!(
             locker.lead_with("relay", async |_| endless().await),
@@ -130,7 +130,7 @@ async fn elections_jobs_and_partitions_are_labelled_with_their_names() {
                 "mail",
                 Partitions::new(3),
                 pending::<()>(),
-                async |_, _| { pending::<Result<(), Infallible>>().await }
+                async |_, _| { pending::<Result<(), !>>().await }
             ),
         )
     });

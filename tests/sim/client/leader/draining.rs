@@ -1,7 +1,6 @@
 //! Partitions that drain, because they move or their replica stops.
 
 use std::{
-    convert::Infallible,
     future::pending,
     sync::{Arc, Mutex},
     time::Duration,
@@ -47,7 +46,7 @@ impl Replica {
             sleep(drain_time(partition)).await;
             assert!(!term.is_lost());
             recorded.lock().unwrap().finished += 1;
-            Ok::<_, Infallible>(())
+            Ok::<_, !>(())
         };
 
         let locker = locker.clone();

@@ -2,7 +2,6 @@
 
 use std::{
     assert_matches,
-    convert::Infallible,
     future::pending,
     pin::pin,
     sync::{
@@ -30,12 +29,12 @@ use crate::{
 /// Within this time, a replica has joined and taken the free partitions of its share.
 const START_TIME: Duration = Duration::from_secs(5);
 
-async fn idle(term: Arc<PartitionGuard>, _partition: usize) -> Result<(), Infallible> {
+async fn idle(term: Arc<PartitionGuard>, _partition: usize) -> Result<(), !> {
     term.stop_requested().await;
     Ok(())
 }
 
-fn spawn_replica<F: Future<Output = Result<(), Infallible>> + Send + 'static>(
+fn spawn_replica<F: Future<Output = Result<(), !>> + Send + 'static>(
     locker: &Locker,
     partitions: Partitions,
     work: impl FnOnce(Arc<PartitionGuard>, usize) -> F + Clone + Send + 'static,
@@ -174,7 +173,7 @@ async fn stop_is_requested_as_soon_as_the_lock_is_lost_or_the_future_is_dropped(
         let (leak, mut clones) = unbounded_channel();
         let work = async move |term, _| {
             leak.send(term).unwrap();
-            pending::<Result<(), Infallible>>().await
+            pending::<Result<(), !>>().await
         };
         let mut leading = Box::pin(locker.lead_partitions_until(
             "orders",

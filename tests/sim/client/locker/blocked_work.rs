@@ -2,7 +2,6 @@
 
 use std::{
     assert_matches,
-    convert::Infallible,
     future::ready,
     sync::{Arc, OnceLock, mpsc},
     time::Duration,
@@ -134,7 +133,7 @@ async fn one_off_job_that_returns_at_the_loss_is_not_recorded() {
     let client = locker.clone();
     let job = async move |guard: &mut LockGuard| {
         body.run(guard).await;
-        Ok::<_, Infallible>(())
+        Ok::<_, !>(())
     };
     let call = work.start(async move { client.once("job", HOUR, job).await }).await;
 
@@ -155,7 +154,7 @@ async fn scheduled_job_that_returns_at_the_loss_has_not_succeeded() {
     let stopped = stop.clone().cancelled_owned();
     let job = async move |guard: &FencedGuard, _| {
         body.run(guard).await;
-        Ok::<_, Infallible>(())
+        Ok::<_, !>(())
     };
     let schedule = Schedule::every(SECS(30));
     let mut call =

@@ -1,6 +1,6 @@
 //! A wait for the enclosing lock fails at once, and other waits are unaffected.
 
-use std::{convert::Infallible, pin::pin, time::Duration};
+use std::{pin::pin, time::Duration};
 
 use futures::FutureExt;
 use quorumlock::{AcquireError, LeadError, LockOptions, Locker, Once, RunError, Schedule};
@@ -56,7 +56,7 @@ async fn nested_waits_fail_at_once() {
 
         let job = locker.once("x", MINUTE, async |_| {
             assert_all_nested(&locker).await;
-            Ok::<_, Infallible>(())
+            Ok::<_, !>(())
         });
         assert_eq!(job.await, Ok(Once::Ran(())));
     }
@@ -65,7 +65,7 @@ async fn nested_waits_fail_at_once() {
 #[tokio::test(start_paused = true)]
 async fn nested_schedule_fails_at_its_first_run() {
     for locker in backends().await {
-        let job = async |_: &_, _| Ok::<_, Infallible>(());
+        let job = async |_: &_, _| Ok::<_, !>(());
         let schedule = locker.schedule("x", Schedule::every(SECOND), job);
         let guard = locker.acquire("x").await.unwrap();
         let error = guard.run(schedule).await.unwrap().unwrap_err();

@@ -1,6 +1,6 @@
 //! Concurrent calls of `try_run` and `once` for one name, in one client.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use futures::{
     FutureExt,
@@ -50,7 +50,7 @@ async fn many_calls_share_their_tries() {
     let before = cluster.operations();
     let results = join_all((0..500).map(|_| locker.try_run("r", succeed))).await;
     assert_eq!(results, vec![Ok(None); 500]);
-    let job = async |_: &mut _| Ok::<_, Infallible>(());
+    let job = async |_: &mut _| Ok::<_, !>(());
     let results = join_all((0..500).map(|_| locker.once("r", HOUR, job))).await;
     assert_eq!(results, vec![Ok(Once::Running); 500]);
     assert!(cluster.operations() - before < 200, "{}", cluster.operations() - before);
@@ -205,7 +205,7 @@ async fn nested_call_and_job_do_not_wait_for_a_plain_try() {
 
     let (result, took) = timed(outer.run(locker.try_run("r", succeed))).await;
     assert_eq!((result, took), (Ok(Ok(None)), MS(ROUND_TRIP)));
-    let (result, took) = timed(locker.once("r", HOUR, async |_| Ok::<_, Infallible>(()))).await;
+    let (result, took) = timed(locker.once("r", HOUR, async |_| Ok::<_, !>(()))).await;
     assert!(result == Ok(Once::Running) && took <= MS(3 * ROUND_TRIP), "{took:?}");
 }
 

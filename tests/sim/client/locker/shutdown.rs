@@ -1,7 +1,6 @@
 //! Shutdowns that time out, are cancelled, or cancel work.
 
 use std::{
-    convert::Infallible,
     future::{Ready, pending},
     pin::pin,
     time::Duration,
@@ -112,7 +111,7 @@ async fn delayed_shutdown_still_names_the_partitions() {
         sleep(MINUTE).await;
         let job = async |_: &mut _| {
             cluster.freeze(0);
-            Ok::<_, Infallible>(())
+            Ok::<_, !>(())
         };
         timeout(MS(100), locker.once("job", HOUR, job)).await.unwrap_err();
         let shutdown = tokio::spawn({
@@ -134,7 +133,7 @@ async fn stop_and_shut_down(locker: &Locker, time_to_finish: Duration) -> [bool;
         async move || {
             stop.cancelled().await;
             sleep(time_to_finish).await;
-            Ok::<_, Infallible>(())
+            Ok::<_, !>(())
         }
     };
     let partition_work = work.clone();

@@ -1,7 +1,6 @@
 //! A service that follows the Guide's rules for a shutdown, with work that records its progress.
 
 use std::{
-    convert::Infallible,
     error::Error,
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -77,7 +76,7 @@ async fn partitions(locker: Locker, journal: Journal, stop: CancellationToken) -
         while !term.is_stop_requested() {
             journal.work(&format!("partition-{partition}"), None, batch_time).await;
         }
-        Ok::<_, Infallible>(())
+        Ok::<_, !>(())
     };
     Ok(locker
         .lead_partitions_until("orders", Partitions::new(PARTITIONS), stop.cancelled(), work)
@@ -88,7 +87,7 @@ async fn job(locker: Locker, journal: Journal, stop: CancellationToken) -> Outco
     let job = async |_: &_, at: SystemTime| {
         let occurrence = at.duration_since(UNIX_EPOCH).unwrap().as_secs() / JOB_PERIOD.as_secs();
         journal.work("job", Some(occurrence), JOB_TIME).await;
-        Ok::<_, Infallible>(())
+        Ok::<_, !>(())
     };
     Ok(locker.schedule_until("export", Schedule::every(JOB_PERIOD), stop.cancelled(), job).await?)
 }

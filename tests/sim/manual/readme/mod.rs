@@ -16,7 +16,7 @@ fn api_documentation_starts_with_the_same_program() {
     let program = README.split("```").find(|block| block.starts_with("rust")).unwrap();
     let lines =
         include_str!("../../../../src/lib.rs").lines().map_while(|line| line.strip_prefix("//!"));
-    let page: Vec<_> = lines.map(|line| line.strip_prefix(' ').unwrap_or(line)).collect();
+    let page: Vec<_> = lines.map(|line| line.trim_prefix(' ')).collect();
     assert_eq!(page.join("\n").split("```").nth(1), Some(program));
 }
 

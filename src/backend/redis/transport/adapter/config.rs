@@ -169,7 +169,7 @@ impl Kind {
 
 /// Whether text without a scheme may name a file.
 fn is_path(text: &str) -> bool {
-    let extension = text.rsplit_once('.').map_or("", |(_, extension)| extension);
+    let extension = text.rsplit_once('.').map_or_default(|(_, extension)| extension);
     text.starts_with(['/', '.', '~']) || matches!(extension, "db" | "sqlite" | "sqlite3")
 }
 

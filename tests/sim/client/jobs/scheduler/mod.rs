@@ -15,7 +15,6 @@ mod overruns;
 
 use std::{
     assert_matches,
-    convert::Infallible,
     sync::{Arc, Mutex},
     time::{Duration, SystemTime},
 };
@@ -54,7 +53,7 @@ struct Job {
 struct Replica {
     client: SimClient,
     locker: Locker,
-    task: JoinHandle<Option<Result<Infallible, AcquireError>>>,
+    task: JoinHandle<Option<Result<!, AcquireError>>>,
 }
 
 impl Job {
@@ -201,7 +200,7 @@ async fn invalid_schedule_is_rejected() {
 async fn overlong_name_is_reported_with_its_own_length() {
     let locker = Job::new(Schedule::every(SECS(1))).await.operator().await;
     for len in [993, 2_000] {
-        let (name, job) = ("x".repeat(len), async |_: &_, _| Ok::<(), Infallible>(()));
+        let (name, job) = ("x".repeat(len), async |_: &_, _| Ok::<(), !>(()));
         let Err(error) = locker.schedule(&name, Schedule::every(SECS(1)), job).await;
         assert_eq!(error, quorumlock::OptionsError::ResourceTooLong { len, max: 992 }.into());
     }
@@ -250,7 +249,7 @@ async fn job_that_loses_its_lock_before_each_run_warns() {
     let logs = Logs::default();
     let _logging = logs.capture_warnings();
 
-    let never_runs = async |_: &_, _| -> Result<(), Infallible> { panic!("the job ran") };
+    let never_runs = async |_: &_, _| -> Result<(), !> { panic!("the job ran") };
     let scheduler = locker.schedule("job", Schedule::every(SECS(10)), never_runs);
     timeout(SECS(30), scheduler).await.unwrap_err();
     let warnings = logs.take();

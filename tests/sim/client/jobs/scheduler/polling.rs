@@ -17,7 +17,7 @@ async fn schedule(locker: &Locker, jobs: usize) -> Arc<Mutex<Vec<usize>>> {
         tokio::spawn(async move {
             let job = async |_: &_, _| {
                 runs.lock().unwrap().push(index);
-                Ok::<(), Infallible>(())
+                Ok::<(), !>(())
             };
             locker.schedule(&format!("job-{index}"), Schedule::every(YEAR), job).await
         });

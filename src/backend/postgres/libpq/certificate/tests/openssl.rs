@@ -250,7 +250,8 @@ fn subject_addresses_are_matched_as_by_openssl() {
 
 #[test]
 fn random_chains_are_refused_as_by_openssl() {
-    let mut rng = StdRng::seed_from_u64(env::var("SEED").map_or(0, |seed| seed.parse().unwrap()));
+    let mut rng =
+        StdRng::seed_from_u64(env::var("SEED").map_or_default(|seed| seed.parse().unwrap()));
     let mut case = || {
         let length = rng.random_range(1..=4);
         let edits = (0..rng.random_range(2..=5)).map(|_| {

@@ -245,7 +245,7 @@ impl Rules {
         if me.observed != Some(server.text) || me.is_own != server.is_own {
             let is_own =
                 server.is_own || !self.marker_counts_for_its_process && server.text.is_some();
-            let mut known = server.text.map_or(0, |text| text.age.unwrap_or(text.waited));
+            let mut known = server.text.map_or_default(|text| text.age.unwrap_or(text.waited));
             let is_same = matches!((me.observed, server.text), (Some(Some(observed)), Some(text)) if observed.id == text.id);
             if is_same && me.is_own && is_own || !self.wait_counts_for_one_marker {
                 known = known.max(me.known);
@@ -279,7 +279,7 @@ impl Rules {
             (if is_as_seen { written } else { server }, me)
         };
         let Some(text) = observed.filter(|_| me.is_own) else {
-            let old = observed.map_or(0, |text| text.line.max(text.wait));
+            let old = observed.map_or_default(|text| text.line.max(text.wait));
             let mut wait = ttl.max(self.max_ttl).max(old);
             if observed.is_none() && me.vote == 0 && self.is_new_fleet {
                 wait = 0;

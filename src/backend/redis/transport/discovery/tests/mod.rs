@@ -165,7 +165,7 @@ fn cluster_address_is_the_host_name_with_tls_and_the_queried_host_if_unknown() {
     let nodes = THREE_SHARDS.replace("h:1@0 ", ":1@0 myself,");
     let host = |slot: u16, uses_tls: bool| {
         let report = Report::of_cluster(&nodes, &[slot], &HostPort::new("seed", 1), uses_tls);
-        report.map_or(String::new(), |report| report.master(0).unwrap().address.host.clone())
+        report.map_or_default(|report| report.master(0).unwrap().address.host.clone())
     };
     assert_eq!(
         [host(0, false), host(10, false), host(10, true), host(21, true)],

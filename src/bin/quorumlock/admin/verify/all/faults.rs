@@ -35,7 +35,7 @@ fn observed(seen: &Observations, end: Duration) -> Vec<(Fault, Range<Duration>)>
             vec![Effect::Stall]
         };
         // The plot has a row for each name.
-        let node = seen.node_names.get(fault.node).map_or("", String::as_str);
+        let node = seen.node_names.get(fault.node).map_or_default(String::as_str);
         let name = format!("{node} {}", fault.state.name());
         let nodes = if seen.is_sharded { (0..seen.node_count).collect() } else { vec![fault.node] };
         faults.push((of_all_clients(name, effects, nodes), fault.period));

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     fmt,
+    mem::DropGuard,
     ops::Bound,
     panic::{RefUnwindSafe, UnwindSafe},
     sync::Arc,
@@ -71,23 +72,6 @@ struct State {
     /// The absent keys that have waiters. Removing a sender wakes them.
     awaited: BTreeMap<String, watch::Sender<()>>,
     changes: Arc<ChangeSignal>,
-}
-
-/// A subscription to one key. The last one removes an absent key from [`State::awaited`].
-struct Waiter<'a> {
-    store: &'a MemoryStore,
-    key: &'a str,
-    receiver: Option<watch::Receiver<()>>,
-}
-
-impl Drop for Waiter<'_> {
-    fn drop(&mut self) {
-        self.receiver = None;
-        let awaited = &mut self.store.0.lock().awaited;
-        if awaited.get(self.key).is_some_and(watch::Sender::is_closed) {
-            awaited.remove(self.key);
-        }
-    }
 }
 
 impl State {
@@ -176,8 +160,15 @@ impl Store for MemoryStore {
 
     async fn changed(&self, key: &str, seen: Option<u64>) {
         let receiver = self.0.lock().subscribe(key, seen);
-        let mut waiter = Waiter { store: self, key, receiver };
-        if let Some(receiver) = &mut waiter.receiver {
+        // The last subscription removes an absent key from `State::awaited`.
+        let mut subscription = DropGuard::new(receiver, |receiver| {
+            drop(receiver);
+            let awaited = &mut self.0.lock().awaited;
+            if awaited.get(key).is_some_and(watch::Sender::is_closed) {
+                awaited.remove(key);
+            }
+        });
+        if let Some(receiver) = &mut *subscription {
             receiver.changed().await.ok();
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! The releases are not delivered at that point, because blocking work may still run under the locks.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, mem::DropGuard, sync::Arc};
 
 use crate::{runtime::Mutex, types::blocking};
 
@@ -46,26 +46,10 @@ impl ExitLog {
         self: &Arc<Self>,
         release: F,
     ) -> impl Future<Output = ()> + use<F> {
-        let unfinished = Unfinished(Some(Arc::clone(self)));
+        let unfinished = DropGuard::new(Arc::clone(self), |log| log.missed_by(0));
         async move {
             release.await;
-            unfinished.disarm();
-        }
-    }
-}
-
-struct Unfinished(Option<Arc<ExitLog>>);
-
-impl Unfinished {
-    fn disarm(mut self) {
-        self.0 = None;
-    }
-}
-
-impl Drop for Unfinished {
-    fn drop(&mut self) {
-        if let Some(log) = &self.0 {
-            log.missed_by(0);
+            DropGuard::dismiss(unfinished);
         }
     }
 }

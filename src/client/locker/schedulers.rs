@@ -1,6 +1,6 @@
 //! The list of the schedules that a client is running.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, mem::DropGuard, sync::Arc};
 
 use tokio_util::sync::CancellationToken;
 
@@ -26,9 +26,12 @@ impl Schedulers {
         self: &Arc<Self>,
         name: &str,
         entry: Entry,
-    ) -> (Listed, Vec<Entry>) {
-        let stopping = entry.stopping.clone();
-        let listed = Listed { schedulers: Arc::clone(self), name: name.to_owned(), stopping };
+    ) -> (impl Sized + use<>, Vec<Entry>) {
+        let listing = (Arc::clone(self), name.to_owned(), entry.stopping.clone());
+        let listed = DropGuard::new(listing, |(schedulers, name, stopping)| {
+            stopping.cancel();
+            schedulers.remove_stopped(&name);
+        });
 
         let mut schedulers = self.0.lock();
         let named = schedulers.entry(name.to_owned()).or_default();
@@ -44,19 +47,5 @@ impl Schedulers {
         if named.is_empty() {
             schedulers.remove(name);
         }
-    }
-}
-
-/// Removes a scheduler from its client's list when dropped.
-pub(in crate::client) struct Listed {
-    schedulers: Arc<Schedulers>,
-    name: String,
-    stopping: CancellationToken,
-}
-
-impl Drop for Listed {
-    fn drop(&mut self) {
-        self.stopping.cancel();
-        self.schedulers.remove_stopped(&self.name);
     }
 }

@@ -8,7 +8,7 @@
 //! Every step is idempotent. Each caller runs all of them, because the client's runtime may be
 //! blocked or gone.
 
-use std::{sync::Arc, time::Duration};
+use std::{mem::DropGuard, sync::Arc, time::Duration};
 
 use futures::FutureExt;
 use tokio::time::sleep;
@@ -63,10 +63,14 @@ impl Locker {
             });
         }
 
-        let mut unfinished = FinishOnDrop(Some(shutdown.clone()));
+        // If the caller is cancelled, the shutdown is repeated on the client's runtime.
+        let unfinished = DropGuard::new(shutdown.clone(), |shutdown| {
+            let background = Arc::clone(&shutdown.locker.background);
+            drop(background.spawn_untracked(shutdown.run()));
+        });
         // `shared` makes the future `Sync`.
         let drained = boxed_sync(shutdown.run().boxed().shared()).await;
-        unfinished.0 = None;
+        DropGuard::dismiss(unfinished);
         drained
     }
 }
@@ -159,16 +163,4 @@ async fn until_unused(leases: Vec<Arc<dyn Lease>>) {
 fn warn(names: &[String], message: &str) {
     let locks = names.get(..MAX_LOGGED_NAMES).unwrap_or(names);
     tracing::warn!(count = names.len(), ?locks, "{message}");
-}
-
-/// Repeats a shutdown on the client's runtime if its caller is cancelled.
-struct FinishOnDrop(Option<Shutdown>);
-
-impl Drop for FinishOnDrop {
-    fn drop(&mut self) {
-        if let Some(shutdown) = self.0.take() {
-            let background = Arc::clone(&shutdown.locker.background);
-            drop(background.spawn_untracked(shutdown.run()));
-        }
-    }
 }

@@ -1,6 +1,6 @@
 //! Runs statements on a connection, and decides whether that connection is used again.
 
-use std::sync::Arc;
+use std::{mem::DropGuard, sync::Arc};
 
 use futures::future::BoxFuture;
 use sqlx::{Error, Executor, MySql, MySqlConnection};
@@ -138,8 +138,8 @@ impl Server {
             &'c C,
         ) -> BoxFuture<'c, sqlx::Result<Result<T>>>,
     ) -> Result<Option<T>> {
-        // Unless this call is marked as succeeded, the next health probe repeats all its checks.
-        let call = self.monitor.begin_call();
+        // A cancelled call counts as failed too.
+        let failure = DropGuard::new((), |()| self.monitor.call_failed());
 
         // 1. Get a connection, and apply the session settings. Only SQLite separates its connections
         //    into generations.
@@ -177,7 +177,7 @@ impl Server {
         match &result {
             // A quarantine only delays new locks. The server and the connection are healthy.
             Ok(Ok(_) | Err(StoreError::Quarantined(_))) => {
-                call.succeeded();
+                DropGuard::dismiss(failure);
                 checkout.keep();
             }
             // The server has rejected a statement, but the connection is still usable.

@@ -10,7 +10,7 @@ use super::Scheduler;
 use crate::{
     client::{
         jobs::history::{Decision, History},
-        locker::schedulers::{Entry, Listed},
+        locker::schedulers::Entry,
     },
     types::{AcquireError, OptionsError, options::TWO_NAMES},
 };
@@ -19,9 +19,9 @@ use crate::{
 const HANDOVER: Duration = Duration::from_secs(5);
 
 impl Scheduler<'_> {
-    /// Lists this scheduler. Fails if an earlier one of this client, with a different schedule, would
+    /// Lists this scheduler until the result is dropped. Fails if an earlier one of this client, with a different schedule, would
     /// keep taking its runs.
-    pub(super) async fn list_unless_rivalled(&self) -> Result<Listed, AcquireError> {
+    pub(super) async fn list_unless_rivalled(&self) -> Result<impl Sized + use<>, AcquireError> {
         let own = self.schedule.to_string();
         let schedule = self.schedule.clone();
         let entry = Entry {

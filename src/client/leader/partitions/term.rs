@@ -1,8 +1,8 @@
 //! One replica's leadership of one partition.
 
 use std::{
-    fmt::Display, future::poll_fn, ops::Deref, panic::AssertUnwindSafe, pin::pin, sync::Arc,
-    time::Duration,
+    fmt::Display, future::poll_fn, mem::DropGuard, ops::Deref, panic::AssertUnwindSafe, pin::pin,
+    sync::Arc, time::Duration,
 };
 
 use futures::FutureExt;
@@ -130,15 +130,19 @@ impl Term {
         let lease = self.held.guard.lend();
         // The balancer counts the partition until its release is due, but the guard's clones stop earlier.
         let _stop_on_drop = self.stop.clone().drop_guard();
-        let ending = Ending { lease: &*lease, stop: self.stop.child_token() };
+        // Signals the end of the term to the tasks that still have its guard, even if it is aborted.
+        let stop = DropGuard::new(self.stop.child_token(), |stop| {
+            lease.loss().end_guard();
+            stop.cancel();
+        });
         lease.loss().set_role(Role::Leader);
         tracing::info!(name = lease.name(), token = %self.held.guard.token(), "became leader");
 
         let visible_until = due_after(INTERVAL);
-        self.work(&lease, ending.stop.clone(), work).await;
+        self.work(&lease, stop.clone(), work).await;
 
         // Stop the tasks that the work has spawned, even if the release has to wait.
-        drop(ending);
+        drop(stop);
 
         // If no other replica saw this term, all of them would adopt the partition.
         if !lease.remaining().is_zero() && Instant::now() < visible_until {
@@ -199,18 +203,5 @@ impl Term {
         if started.elapsed() < QUICK {
             self.activity.record_quick_failure();
         }
-    }
-}
-
-/// Signals the end of a term to the tasks that still have its guard, even if the term is aborted.
-struct Ending<'a> {
-    lease: &'a dyn Lease,
-    stop: CancellationToken,
-}
-
-impl Drop for Ending<'_> {
-    fn drop(&mut self) {
-        self.lease.loss().end_guard();
-        self.stop.cancel();
     }
 }

@@ -3,19 +3,9 @@
 use super::Worker;
 use crate::backend::redis::driver::{Message, Release};
 
-/// Borrows the worker for as long as its event loop runs.
-pub(super) struct Interruptible<'a> {
-    pub(super) worker: &'a mut Worker,
-    pub(super) has_finished: bool,
-}
-
-impl Drop for Interruptible<'_> {
-    fn drop(&mut self) {
-        if self.has_finished {
-            return;
-        }
-
-        let Worker { queue, pending_releases, common, admission, .. } = &mut *self.worker;
+impl Worker {
+    pub(super) fn report_interruption(&mut self) {
+        let Self { queue, pending_releases, common, admission, .. } = self;
         // The handle reports any later release.
         queue.close();
         let mut has_releases = pending_releases.iter().any(Release::frees_lock);

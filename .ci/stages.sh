@@ -124,7 +124,7 @@ stage_servers() {
     export QUORUMLOCK_SERVER=$bin/redis-server
     "$QUORUMLOCK_MYSQL" --version
 
-    local redis='binary(redis) | binary(cli) | binary(hosted) | binary(failover) | (binary(conformance) - test(/etcd|mysql|postgres|pgbouncer/))'
+    local redis='binary(redis) | binary(cli) | (binary(conformance) - test(/etcd|mysql|postgres|pgbouncer/))'
     bash tests/run --no-fail-fast -E "$redis | binary(postgres) | test(/mysql|postgres|pgbouncer/)" || status=1
 
     install_from_conda valkey-server

@@ -88,7 +88,7 @@ jobs:
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v7
-      - run: cargo test --features sim --test it --test sim -- --include-ignored
+      - run: cargo test --features sim --test repository --test sim -- --include-ignored
 
   # Tests the supported server versions. `tests/run` extracts the binary from each image so that
   # tests can start, pause and kill it. The binary must therefore run with the runner's glibc.
@@ -134,4 +134,4 @@ jobs:
         env:
           RUSTDOCFLAGS: --cfg docsrs -D warnings
       # Repeat the tests to detect intermittent failures.
-      - run: for run in {1..5}; do echo "run $run"; tests/run --test redis --test cli --test hosted; done
+      - run: for run in {1..5}; do echo "run $run"; tests/run --test redis --test cli; done

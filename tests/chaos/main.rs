@@ -28,7 +28,7 @@
 #[cfg(target_os = "linux")]
 #[path = "."]
 mod linux {
-    #[path = "../search/planting.rs"]
+    #[path = "simulated/planting.rs"]
     pub(crate) mod planting;
 
     pub(crate) mod bank;

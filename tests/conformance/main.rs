@@ -90,7 +90,7 @@ backend!(postgres, database::Database::direct());
 #[cfg(feature = "postgres")]
 backend! { #[ignore = "slow"] pgbouncer, database::Database::pooled() }
 
-/// The cases for availability assume a quorum of nodes, so `tests/failover` covers the faults of shards.
+/// The cases for availability assume a quorum of nodes, so `tests/redis/failover` covers the faults of shards.
 mod sharded_cluster {
     use super::*;
 

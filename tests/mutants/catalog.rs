@@ -1,4 +1,4 @@
-//! Loads the mutants and their killers. Shared with `tests/it`.
+//! Loads the mutants and their killers. Shared with `tests/repository`.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
@@ -16,11 +16,11 @@ pub(crate) struct Mutant {
     /// The property that the library has and the mutant lacks.
     pub(crate) rule: String,
     /// The row of `docs/audit.md` that the mutant violates, if it can break exclusion or token order on Redis.
-    #[allow(dead_code, reason = "only `tests/it` checks it")]
+    #[allow(dead_code, reason = "only `tests/repository` checks it")]
     pub(crate) invariant: Option<String>,
     /// Set if the mutant leaves exclusion and token order intact, which allows a slow killer.
     #[serde(default)]
-    #[allow(dead_code, reason = "only `tests/it` checks it")]
+    #[allow(dead_code, reason = "only `tests/repository` checks it")]
     pub(crate) keeps_exclusion: bool,
     /// Restricts `find` to Rust or Lua functions with this name.
     pub(crate) function: Option<String>,

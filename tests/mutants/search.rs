@@ -10,7 +10,7 @@ use crate::{
 /// The targets that need no server.
 pub(crate) const IN_PROCESS: [&str; 3] = ["lib", "sim", "search"];
 /// Searched only for mutants without a recorded target.
-pub(crate) const WITH_SERVERS: [&str; 5] = ["redis", "cli", "hosted", "failover", "etcd"];
+pub(crate) const WITH_SERVERS: [&str; 3] = ["redis", "cli", "etcd"];
 /// Tests that are slow, or that depend on a seed.
 const EXCLUDED: [&str; 7] = [
     "fencing::model",

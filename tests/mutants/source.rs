@@ -1,4 +1,4 @@
-//! Finds patterns in the sources, ignoring whitespace, comments, trailing commas and test modules. Shared with `tests/it`.
+//! Finds patterns in the sources, ignoring whitespace, comments, trailing commas and test modules. Shared with `tests/repository`.
 //!
 //! Functions and modules are delimited by indentation, so the sources must be formatted.
 #![allow(clippy::indexing_slicing, clippy::arithmetic_side_effects, reason = "offsets into a text")]

@@ -13,6 +13,8 @@ mod runtime;
 mod backend;
 mod client;
 mod fenced;
+mod failover;
+mod hosted;
 mod manual;
 
 use test_support::{self as support, logs};

@@ -1,4 +1,4 @@
-//! Scenarios on simulated Redis servers, in virtual time. The random fault search is in `tests/search`.
+//! Scenarios on simulated Redis servers, in virtual time. The random fault search is in `tests/chaos/simulated`.
 //!
 //! Simulated nodes run the production Lua scripts, request encoder and reply parser on a model of the
 //! Redis commands, which `tests/redis/backend/protocol/differential.rs` compares with a real server.

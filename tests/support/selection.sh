@@ -7,20 +7,20 @@
 tests_that_need() {
     case $1 in
         redis)
-            echo redis cli failover hosted postgres/{web_service,example}:: \
+            echo redis cli postgres/{web_service,example}:: \
                 conformance/{single_node::,evicting::,quorum::,sentinel::,cluster::,lazy_redis} \
                 etcd/{tokens_fence_memory_postgres_and_redis,non_etcd_servers_are_named}
             ;;
         postgresql)
-            echo postgres conformance/{postgres,pgbouncer::} hosted/postgres_ \
+            echo postgres conformance/{postgres,pgbouncer::} redis/postgres_ \
                 etcd/tokens_fence_memory_postgres_and_redis
             ;;
         pgbouncer)
             echo conformance/pgbouncer:: \
                 postgres/{switchover_behind_poolers,missing_standby_does_not_accumulate_backends}
             ;;
-        mariadb) echo stores/mysql conformance/mysql hosted/mysql_ ;;
-        etcd | protoc) echo etcd conformance/etcd hosted/etcd_ ;;
+        mariadb) echo stores/mysql conformance/mysql redis/mysql_ ;;
+        etcd | protoc) echo etcd conformance/etcd redis/etcd_ ;;
         openssl) echo /certificate::tests ;;
         redis-py) echo redis/redis_py ;;
     esac
@@ -135,5 +135,6 @@ run_each_suite() {
         [[ $suite != chaos && $suite != mutants ]] || continue
         run_suite "$suite" --test "$suite" || status=$?
     done
+    run_suite search --test search || status=$?
     return "$status"
 }

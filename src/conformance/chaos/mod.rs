@@ -16,9 +16,9 @@
 //! | Change | Place |
 //! |---|---|
 //! | A new recipe | A task in `workload`, and its outcomes in `summary.rs` |
-//! | A new guarantee | A rule in `check`, and a history that it rejects in `tests/search/checker` |
-//! | A new fault | The deployment in `tests/chaos/deployments` or `tests/search`. Declare only the effects that the manual allows, because each one excuses violations. |
-//! | A violation that the guarantees allow | An [`Excuse`]. `tests/search/planting.rs` measures how much it hides. |
+//! | A new guarantee | A rule in `check`, and a history that it rejects in `tests/chaos/simulated/checker` |
+//! | A new fault | The deployment in `tests/chaos/deployments` or `tests/chaos/simulated`. Declare only the effects that the manual allows, because each one excuses violations. |
+//! | A violation that the guarantees allow | An [`Excuse`]. `tests/chaos/simulated/planting.rs` measures how much it hides. |
 //!
 //! This module is not a stable API. Stores use [`Suite::chaos`](super::Suite::chaos).
 #![allow(

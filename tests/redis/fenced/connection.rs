@@ -1,4 +1,4 @@
-//! The settings of a `FenceConnection`. `tests/failover` has its faults.
+//! The settings of a `FenceConnection`. `tests/redis/failover` has its faults.
 
 use std::{
     assert_matches,

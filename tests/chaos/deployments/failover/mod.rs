@@ -31,7 +31,7 @@ pub(super) const KINDS: &[Kind] = &[
 ];
 
 /// A shard on each master. A fault of any shard is declared for the whole deployment, so
-/// `tests/failover` checks that the others keep working.
+/// `tests/redis/failover` checks that the others keep working.
 pub(crate) const SHARDED: Kind = Kind {
     name: "cluster-sharded",
     settings: SETTINGS,

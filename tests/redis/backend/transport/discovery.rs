@@ -1,4 +1,4 @@
-//! Master discovery against mock sentinels. `tests/failover` covers real Sentinel and Cluster deployments.
+//! Master discovery against mock sentinels. `tests/redis/failover` covers real Sentinel and Cluster deployments.
 
 use std::time::Duration;
 

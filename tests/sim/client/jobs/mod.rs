@@ -4,3 +4,5 @@ mod faults;
 mod once;
 mod scheduler;
 mod tokens;
+#[cfg(feature = "cron")]
+mod cron_expressions;

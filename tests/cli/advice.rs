@@ -81,7 +81,7 @@ fn close_option_of_flock_is_ignored_and_others_get_no_misleading_tip() {
 
 #[test]
 fn socket_path_with_the_wrong_scheme_is_explained() {
-    let output = Command::new(BINARY).args(["status", "--nodes", "redis:///redis.sock"]).output();
+    let output = test_support::cli!("").args(["status", "--nodes", "redis:///redis.sock"]).output();
     assert!(stderr(&output.unwrap()).contains("redis+unix:///"));
 }
 

@@ -42,8 +42,8 @@ const BINARY: &str = env!("CARGO_BIN_EXE_quorumlock");
 
 /// `quorumlock` with these servers.
 fn quorumlock(fleet: &Fleet, args: &[&str]) -> Command {
-    let mut command = Command::new(BINARY);
-    command.env("QUORUMLOCK_NODES", fleet.urls().join(",")).args(args);
+    let mut command = test_support::cli!(fleet.urls().join(","));
+    command.args(args);
     command
 }
 

@@ -8,8 +8,8 @@ fn configured(config: &str, nodes: &str, args: &[&str], status: i32) -> String {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("config"), config).unwrap();
     fs::write(folder.path().join("secret"), "hunter2,/@\r\n").unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlock"));
-    command.env("QUORUMLOCK_NODES", nodes).env("QUORUMLOCK_CONFIG", folder.path().join("config"));
+    let mut command = test_support::cli!(nodes);
+    command.env("QUORUMLOCK_CONFIG", folder.path().join("config"));
     let output = command.args(args).output().unwrap();
     assert_eq!(output.status.code(), Some(status), "{output:?}");
     [text(&output.stdout), text(&output.stderr)].concat()

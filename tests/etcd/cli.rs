@@ -1,7 +1,5 @@
 //! The `quorumlock` command with `etcd://` URLs.
 
-use std::process::Command;
-
 use quorumlock::etcd::etcd_client::Permission;
 use tokio::time::timeout;
 
@@ -9,11 +7,7 @@ use super::*;
 
 #[track_caller]
 fn output(urls: &str, args: &[&str]) -> String {
-    let output = Command::new(env!("CARGO_BIN_EXE_quorumlock"))
-        .env("QUORUMLOCK_NODES", urls)
-        .args(args)
-        .output()
-        .unwrap();
+    let output = test_support::cli!(urls).args(args).output().unwrap();
     assert!(output.status.success(), "{args:?}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
@@ -27,8 +21,7 @@ fn doctor_and_status_reject_two_clusters() {
     for subcommand in ["doctor", "status"] {
         // A member that is slow to reply is not compared.
         support::eventually("a refusal", LIMIT, || {
-            let output = Command::new(env!("CARGO_BIN_EXE_quorumlock"))
-                .env("QUORUMLOCK_NODES", format!("{},etcd://{}", url_list(&a), slow.addr()))
+            let output = test_support::cli!(format!("{},etcd://{}", url_list(&a), slow.addr()))
                 .arg(subcommand)
                 .output()
                 .unwrap();
@@ -92,11 +85,7 @@ async fn holder_without_an_identity_is_described() {
     let (mut client, urls) = (observer(&etcds).await, url_list(&etcds));
     // The request behind `etcdctl lock`.
     client.lock("quorumlock/lock/backup", None).await.unwrap();
-    let refused = Command::new(env!("CARGO_BIN_EXE_quorumlock"))
-        .env("QUORUMLOCK_NODES", &urls)
-        .args(["run", "-n", "backup", "true"])
-        .output()
-        .unwrap();
+    let refused = test_support::cli!(urls).args(["run", "-n", "backup", "true"]).output().unwrap();
     let freed = output(&urls, &["free", "--yes", "backup"]);
     for message in [String::from_utf8(refused.stderr).unwrap(), freed] {
         assert!(message.contains("(held by an unidentified client)"), "{message}");
@@ -118,8 +107,7 @@ async fn run_fails_for_a_read_only_user() {
 
     let url = url_list(&etcds).replace("://", "://reader:secret@");
     for options in [&[][..], &["--once-per", "1d"], &["-s"]] {
-        let run = tokio::process::Command::new(env!("CARGO_BIN_EXE_quorumlock"))
-            .env("QUORUMLOCK_NODES", &url)
+        let run = tokio::process::Command::from(test_support::cli!(url))
             .args([&["run"], options, &["job", "true"]].concat())
             .kill_on_drop(true)
             .output();
@@ -145,8 +133,8 @@ async fn standby_starts_only_after_a_revoked_command_has_ended() {
         let folder = tempfile::tempdir().unwrap();
         let log = || std::fs::read_to_string(folder.path().join("log")).unwrap_or_default();
         let _hosts = [(); 2].map(|()| {
-            let mut host = tokio::process::Command::new(env!("CARGO_BIN_EXE_quorumlock"));
-            host.env("QUORUMLOCK_NODES", &urls).args(subcommand).args(["sh", "-c", script]);
+            let mut host = tokio::process::Command::from(test_support::cli!(urls));
+            host.args(subcommand).args(["sh", "-c", script]);
             host.current_dir(&folder).kill_on_drop(true).spawn().unwrap()
         });
 

@@ -33,6 +33,7 @@ pub mod seeds;
 pub mod logs;
 pub mod manual;
 pub mod certificates;
+pub mod cli;
 pub mod quarantine;
 pub mod admit;
 pub mod own_releases;

@@ -1,7 +1,5 @@
 //! `quorumlock fleet admit`, and the advice of `doctor` that leads to it.
 
-use std::process::Command;
-
 use quorumlock::Locker;
 
 use crate::{
@@ -54,7 +52,7 @@ async fn admit_ends_the_quarantine_that_doctor_reports() {
 #[test]
 fn admit_explains_that_etcd_has_no_quarantine() {
     let args = ["fleet", "admit", "--yes", "--nodes", "etcd://127.0.0.1:1"];
-    let output = Command::new(BINARY).args(args).output().unwrap();
+    let output = test_support::cli!("").args(args).output().unwrap();
     assert_eq!(output.status.code(), Some(64), "{output:?}");
     assert!(text(&output.stderr).contains("nothing to admit"), "{output:?}");
 }

@@ -1,9 +1,6 @@
 //! `who`, `free` and `doctor` on Sentinel and Cluster.
 
-use std::{
-    process::{Command, Output},
-    time::Duration,
-};
+use std::{process::Output, time::Duration};
 
 use quorumlock::Locker;
 use serde_json::Value;
@@ -20,8 +17,8 @@ use crate::{
 };
 
 fn succeed(url: &str, args: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlock"));
-    let output = command.env("QUORUMLOCK_NODES", url).args(args).output().unwrap();
+    let mut command = test_support::cli!(url);
+    let output = command.args(args).output().unwrap();
     assert!(output.status.success(), "{args:?}: {output:?}");
     assert!(!format!("{}{}", text(&output.stdout), text(&output.stderr)).contains("-secret"));
     output
@@ -64,7 +61,7 @@ async fn who_free_and_doctor_use_a_separate_sentinel_password() {
         (url.replace("&sentinelPassword=sentinel-secret", ""), "the parameter sentinelPassword"),
         (url.replace("Name=m", "Name=typo"), "no master named \"typo\""),
     ] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlock"));
+        let mut command = test_support::cli!("");
         let output = command.args(["doctor", "--nodes", &url]).output().unwrap();
         let report = text(&output.stdout);
         assert!(report.contains(cause), "{report}");
@@ -112,7 +109,7 @@ fn one_long_ttl_is_named_by_doctor_and_by_the_next_quarantine() {
     assert!(text(&report.stdout).contains("has recorded a TTL of 60 s"), "{report:?}");
 
     server.restart();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlock"));
+    let mut command = test_support::cli!("");
     let output =
         command.args(["--nodes", &url, "run", "-w", "3s", "job", "true"]).output().unwrap();
     assert!(text(&output.stderr).contains("a TTL of up to 60 s"), "{output:?}");

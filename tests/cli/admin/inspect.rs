@@ -74,8 +74,8 @@ fn free_requires_confirmation() {
 fn free_releases_a_cluster_lock() {
     let cluster = Cluster::start();
     let quorumlock = |args: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlock"));
-        command.env("QUORUMLOCK_NODES", cluster.url()).args(args);
+        let mut command = test_support::cli!(cluster.url());
+        command.args(args);
         command
     };
     let mut held = quorumlock(&["run", "--ttl", "2s", "job", "sleep", "60"]).spawn().unwrap();
@@ -133,8 +133,8 @@ fn server_file_is_read_without_leaking_secrets() {
     let file = folder.path().join("servers.toml");
     let with_file = |text: &str, args: &[&str]| {
         fs::write(&file, text).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlock"));
-        let output = command.env_remove("QUORUMLOCK_NODES").arg("--config").arg(&file).args(args);
+        let mut command = test_support::cli!("");
+        let output = command.arg("--config").arg(&file).args(args);
         output.output().unwrap()
     };
     let url = format!("redis://:hunter2@{}", server.addr());
@@ -156,8 +156,7 @@ fn server_file_is_read_without_leaking_secrets() {
 
 #[test]
 fn completions_and_man_pages_cover_every_subcommand() {
-    let quorumlock =
-        |args: &[&str]| Command::new(env!("CARGO_BIN_EXE_quorumlock")).args(args).output().unwrap();
+    let quorumlock = |args: &[&str]| test_support::cli!("").args(args).output().unwrap();
     for shell in ["bash", "zsh", "fish"] {
         let output = quorumlock(&["completions", shell]);
         assert!(text(&output.stdout).contains("once-per"), "{shell}");

@@ -1,6 +1,6 @@
 //! The subcommands on a Cluster with one shard on each of its three masters.
 
-use std::process::{Command, Output};
+use std::process::Output;
 
 use serde_json::Value;
 
@@ -18,7 +18,7 @@ use crate::{
 const NAMES: [&str; 3] = ["job-11", "job-0", "job-2"];
 
 fn run(url: &str, args: &[&str]) -> Output {
-    Command::new(BINARY).env("QUORUMLOCK_NODES", url).args(args).output().unwrap()
+    test_support::cli!(url).args(args).output().unwrap()
 }
 
 #[track_caller]

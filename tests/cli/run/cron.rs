@@ -69,7 +69,7 @@ fn next_prints_local_times_without_a_server_or_config() {
     for args in
         [&["0 3 * * MON"][..], &["job", "0 3 * * MON", "--drain=1m", "--", "no-such-command"]]
     {
-        let mut command = Command::new(BINARY);
+        let mut command = test_support::cli!("");
         command.args(["--config=missing", "cron", "--next", "5", "--tz=Asia/Tokyo"]).args(args);
         let output = command.output().unwrap();
         let times: Vec<&str> = text(&output.stdout).lines().collect();

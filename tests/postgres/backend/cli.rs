@@ -17,12 +17,8 @@ use crate::support::postgres::pgbouncer::PgBouncer;
 async fn subcommands_work_on_postgres() {
     let server = Postgres::with_settings(&["fsync=on"]);
     let command = |args: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlock"));
-        command
-            .env("QUORUMLOCK_NODES", server.tcp_url())
-            .args(args)
-            .stdin(Stdio::null())
-            .kill_on_drop(true);
+        let mut command = Command::from(test_support::cli!(server.tcp_url()));
+        command.args(args).stdin(Stdio::null()).kill_on_drop(true);
         command
     };
     let output = async |args: &[&str]| {
@@ -79,8 +75,8 @@ async fn status_fails_until_the_printed_schema_is_installed() {
     let server = Postgres::start();
     server.sql("CREATE USER reader");
     let run = async |args: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlock"));
-        command.env("QUORUMLOCK_NODES", url_as("reader", &server)).args(args);
+        let mut command = Command::from(test_support::cli!(url_as("reader", &server)));
+        command.args(args);
         let output = command.output().await.unwrap();
         (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
     };
@@ -96,8 +92,8 @@ async fn status_fails_until_the_printed_schema_is_installed() {
 
 /// Returns the exit status and the output of the CLI.
 async fn inspect(url: &str, subcommand: &str) -> (i32, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlock"));
-    let output = command.env("QUORUMLOCK_NODES", url).arg(subcommand).output().await.unwrap();
+    let mut command = Command::from(test_support::cli!(url));
+    let output = command.arg(subcommand).output().await.unwrap();
     (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
 }
 

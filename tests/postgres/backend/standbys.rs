@@ -215,8 +215,8 @@ async fn commands_report_a_missing_standby_and_leave_no_backend() {
     let (server, _) = start().await;
     require_standby(&server, "absent");
     for args in [&["doctor"][..], &["run", "-w", "1s", "a", "--", "true"]] {
-        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_quorumlock"));
-        command.env("QUORUMLOCK_NODES", server.tcp_url()).args(args).kill_on_drop(true);
+        let mut command = tokio::process::Command::from(test_support::cli!(server.tcp_url()));
+        command.args(args).kill_on_drop(true);
         let output = command.output().await.unwrap();
         let is_reported = String::from_utf8_lossy(&output.stdout).contains("synchronous standby");
         assert!(

@@ -98,15 +98,9 @@ async fn errors_recommend_sentinel_reset_and_clients_recover_after_it() {
 #[test]
 #[ignore = "slow"]
 fn doctor_recommends_sentinel_reset() {
-    use std::process::Command;
-
     let deployment = Sentinels::manual();
     accumulate_stale_sentinels(&deployment);
-    let output = Command::new(env!("CARGO_BIN_EXE_quorumlock"))
-        .env("QUORUMLOCK_NODES", deployment.url())
-        .arg("doctor")
-        .output()
-        .unwrap();
+    let output = test_support::cli!(deployment.url()).arg("doctor").output().unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert!(!output.status.success() && text.contains("SENTINEL RESET"), "{text}");
 }

@@ -2,10 +2,7 @@
 //!
 //! The URLs have no user name, so a URL that is split at the wrong comma names no host.
 
-use std::{
-    fs,
-    process::{Command, Output},
-};
+use std::{fs, process::Output};
 
 use tempfile::NamedTempFile;
 
@@ -19,14 +16,7 @@ use crate::{
 
 /// Runs the command and checks that it prints no password.
 fn quorumlock(nodes: &str, args: &[&str]) -> Output {
-    let config = NamedTempFile::new().unwrap();
-    fs::write(&config, "nodes = []").unwrap();
-    let output = Command::new(env!("CARGO_BIN_EXE_quorumlock"))
-        .env("QUORUMLOCK_CONFIG", config.path())
-        .env("QUORUMLOCK_NODES", nodes)
-        .args(args)
-        .output()
-        .unwrap();
+    let output = test_support::cli!(nodes).args(args).output().unwrap();
     assert_no_password(&String::from_utf8_lossy(&output.stdout));
     assert_no_password(&String::from_utf8_lossy(&output.stderr));
     output

@@ -2,7 +2,7 @@
 //!
 //! A call may succeed, as a read on a full server does, but no acquisition may.
 
-use std::{fmt::Display, process::Command, thread};
+use std::{fmt::Display, thread};
 
 use futures::{
     FutureExt,
@@ -100,12 +100,7 @@ async fn call_methods(locker: &Locker, ticket: &Ticket, cause: &Cause) -> Vec<Ou
 
 /// Returns whether the command succeeded, and its output.
 fn quorumlock(url: &str, arguments: &str) -> (bool, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_quorumlock"))
-        .env("QUORUMLOCK_CONFIG", "/dev/null")
-        .env("QUORUMLOCK_NODES", url)
-        .args(arguments.split(' '))
-        .output()
-        .unwrap();
+    let output = test_support::cli!(url).args(arguments.split(' ')).output().unwrap();
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 

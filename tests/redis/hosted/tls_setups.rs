@@ -29,7 +29,7 @@ fn redis(files: &Certificates, extra: &[&str]) -> (Server, u16) {
 fn cli(files: &Certificates, url: &str, tls: &str, args: &[&str]) -> Output {
     let fleet = if url.starts_with("redis") { "new_fleet = true" } else { "" };
     files.write("config", &format!("{fleet}\n{tls}"));
-    let mut command = Command::new(BINARY);
+    let mut command = test_support::cli!("");
     command.args(["--nodes", url, "--config", &files.path("config")]).args(args);
     command.env("SSL_CERT_FILE", files.path("ca")).env_remove("SSL_CERT_DIR").output().unwrap()
 }

@@ -83,11 +83,7 @@ async fn new_inspecting_client_reports_the_refusal_without_writing() {
         assert!(problems.iter().any(|problem| problem.contains(cause)), "{problems:?}");
         #[cfg(feature = "cli")]
         for (subcommand, code) in [("status", 69), ("doctor", 1)] {
-            let output = std::process::Command::new(env!("CARGO_BIN_EXE_quorumlock"))
-                .env("QUORUMLOCK_NODES", server.url())
-                .arg(subcommand)
-                .output()
-                .unwrap();
+            let output = test_support::cli!(server.url()).arg(subcommand).output().unwrap();
             assert_eq!(output.status.code(), Some(code), "{output:?}");
             assert!(String::from_utf8_lossy(&output.stdout).contains(cause), "{output:?}");
         }

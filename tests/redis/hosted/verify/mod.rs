@@ -6,7 +6,7 @@ mod restarts;
 
 use std::{
     fs::{self, File},
-    process::{Child, Command},
+    process::Child,
 };
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -28,10 +28,9 @@ impl Verify {
         // On a busy machine, the default timeout would add faults.
         fs::write(directory.path().join("config.toml"), "node_timeout = 2").unwrap();
 
-        let process = Command::new(env!("CARGO_BIN_EXE_quorumlock"))
+        let process = test_support::cli!(nodes)
             .args(["verify", "--duration", "5m"])
             .args(args)
-            .env("QUORUMLOCK_NODES", nodes)
             .env("QUORUMLOCK_CONFIG", "config.toml")
             .current_dir(&directory)
             .stdout(File::create(directory.path().join("report")).unwrap())

@@ -1,6 +1,6 @@
 //! The cases that SQLite and MySQL share.
 
-use std::{assert_matches, thread, time::Duration};
+use std::{thread, time::Duration};
 
 use futures::{FutureExt, StreamExt, future::try_join_all, stream};
 use quorumlock::{
@@ -120,7 +120,7 @@ macro_rules! check_fences {
             write(resource, token).await.unwrap();
         }
         assert!(write("a", 6).await.unwrap_err().is_stale());
-        assert_matches!(write("a", 1 << 53).await, Err(CheckError::TooLarge { .. }));
+        std::assert_matches!(write("a", 1 << 53).await, Err(CheckError::TooLarge { .. }));
 
         // A stale check that starts during a newer transaction must see its fence.
         let newer =

@@ -30,14 +30,17 @@ pub async fn give_up_after<F: Future>(polls: usize, future: F) -> Option<F::Outp
 }
 
 /// As [`eventually`](super::eventually), for tests on a current-thread runtime.
-pub async fn eventually_async(what: &str, limit: Duration, mut cond: impl FnMut() -> bool) {
+pub async fn eventually_async(what: &str, limit: Duration, mut cond: impl AsyncFnMut() -> bool) {
     let started = Instant::now();
     loop {
-        let is_last = started.elapsed() >= limit;
-        if cond() {
+        let began = started.elapsed();
+        if cond().await {
             return;
         }
-        assert!(!is_last, "timed out after {limit:?} waiting for {what}");
-        tokio::time::sleep(poll_interval(started.elapsed())).await;
+        assert!(began < limit, "timed out after {limit:?} waiting for {what}");
+
+        // A condition that starts a process must leave the CPU to other tests too.
+        let cost = started.elapsed().saturating_sub(began).min(Duration::from_millis(25));
+        tokio::time::sleep(poll_interval(began).max(cost)).await;
     }
 }

@@ -27,7 +27,9 @@ use crate::{
     exit::End,
     output::{
         failure::{Failure, note, one_line},
-        pages, show, verbose,
+        pages,
+        show::{self, without_password},
+        verbose,
     },
     run::{cron, preview},
     settings::servers::{Fleet, close_connections},
@@ -74,7 +76,7 @@ fn escape_arguments(mut error: clap::Error) -> clap::Error {
     for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue, ContextKind::InvalidSubcommand]
     {
         let Some(ContextValue::String(text)) = error.get(kind) else { continue };
-        let shown = one_line(&output::show::without_password(text));
+        let shown = one_line(&without_password(text));
         if shown != *text {
             error.insert(kind, ContextValue::String(shown));
             // Tips repeat the argument.

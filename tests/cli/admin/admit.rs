@@ -3,7 +3,7 @@
 use quorumlock::Locker;
 
 use crate::{
-    BINARY, LIMIT, run,
+    LIMIT, run,
     support::{Fleet, eventually, timing::HOUR},
     text,
 };

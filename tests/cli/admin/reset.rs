@@ -3,11 +3,11 @@
 use std::{assert_matches, future::poll_fn, task::Poll, time::Duration};
 
 use quorumlock::{Locker, LockerBuilder, NodeState, Once, internal::ResetError};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::{
     LIMIT, run, start_fleet,
-    support::{Fleet, Server, eventually},
+    support::{Fleet, Server, eventually, futures::eventually_async},
     text,
 };
 
@@ -118,17 +118,11 @@ async fn move_fleet(old: &[String], new: &[String]) -> Result<usize, ResetError>
     builder(new).prepare_reset(builder(old)).await?.apply().await
 }
 
-async fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let poll = async {
-        while !condition() {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(LIMIT, poll).await.expect(what);
-}
-
 async fn until_watched(server: &Server) {
-    until("a watched marker", || server.get(MARKER).unwrap().contains("\nwatched: ")).await;
+    eventually_async("a watched marker", LIMIT, async || {
+        server.get(MARKER).unwrap().contains("\nwatched: ")
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -233,8 +227,10 @@ async fn reset_detects_a_lock_that_is_released_during_its_wait() {
             } else {
                 locker.acquire("a").await.unwrap().release().await.ok();
             }
-            until("the release", || !fleet[0].exists("quorumlock:lock:a") && !fleet[0].exists("a"))
-                .await;
+            eventually_async("the release", LIMIT, async || {
+                !fleet[0].exists("quorumlock:lock:a") && !fleet[0].exists("a")
+            })
+            .await;
         };
         lock_briefly().await;
         let mut reset = Box::pin(builder().prepare_reset(builder()).await.unwrap().apply());
@@ -282,16 +278,17 @@ async fn client_refuses_a_retired_node_that_restarts_empty() {
     let forgotten = builder(&old.urls()).connect().await.unwrap();
     let is_refused = || matches!(forgotten.nodes()[0].state, NodeState::Refused { .. });
     move_fleet(&old.urls(), &new.urls()).await.unwrap();
-    until("the refusal", is_refused).await;
+    eventually_async("the refusal", LIMIT, async || is_refused()).await;
     old[0].restart();
     let inspections = || old[0].calls("get");
-    until("several inspections", || inspections() >= 12 && is_refused()).await;
+    eventually_async("several inspections", LIMIT, async || inspections() >= 12 && is_refused())
+        .await;
     let error = forgotten.try_acquire("a").await.unwrap_err().to_string();
     assert!(error.contains("was retired by a fleet reset"), "{error}");
     assert_eq!(old[0].keys(), [""; 0]);
 
     move_fleet(&new.urls(), &old.urls()).await.unwrap();
-    until("the node to vote again", || forgotten.is_ready()).await;
+    eventually_async("the node to vote again", LIMIT, async || forgotten.is_ready()).await;
 }
 
 #[test]

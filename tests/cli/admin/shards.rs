@@ -5,7 +5,7 @@ use std::process::Output;
 use serde_json::Value;
 
 use crate::{
-    BINARY, LIMIT,
+    LIMIT,
     support::{
         client::start_fleet,
         deployment::{Cluster, Deployment},

@@ -80,7 +80,8 @@ async fn short_lease_does_not_wait_for_the_timeout_of_another_call() {
                 renewed(&short).await;
             },
             async {
-                eventually("a lost request", || proxy.swallowed_bytes() > 0).await;
+                eventually_async("a lost request", LIMIT, async || proxy.swallowed_bytes() > 0)
+                    .await;
                 proxy.pass();
             }
         );

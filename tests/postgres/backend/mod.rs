@@ -42,6 +42,7 @@ use tokio::{
 
 use crate::support::{
     Proxy,
+    futures::eventually_async,
     postgres::{Postgres, url_of},
     quarantine::connect_despite_quarantine,
     timing::{GENEROUS_TIMEOUT, HOUR, LIMIT, SECOND},
@@ -94,16 +95,8 @@ fn spawn_acquire(locker: &Locker, name: &str) -> JoinHandle<Result<LockGuard, Ac
     tokio::spawn(async move { locker.acquire(&name).await })
 }
 
-async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !condition() {
-        assert!(started.elapsed() < LIMIT, "timed out waiting for {what}");
-        sleep(Duration::from_millis(25)).await;
-    }
-}
-
 async fn until_rows(server: &Postgres, count: usize, source: &str) {
-    eventually(&format!("{count} rows in {source}"), || {
+    eventually_async(&format!("{count} rows in {source}"), LIMIT, async || {
         server.sql(&format!("SELECT count(*) FROM {source}")) == count.to_string()
     })
     .await;
@@ -112,7 +105,7 @@ async fn until_rows(server: &Postgres, count: usize, source: &str) {
 /// Waits for the next successful renewal.
 async fn renewed(guard: &LockGuard) {
     let mut previous = guard.remaining();
-    eventually("a renewal", || {
+    eventually_async("a renewal", LIMIT, async || {
         let remaining = guard.remaining();
         assert!(!remaining.is_zero(), "lost {guard:?}");
         remaining > std::mem::replace(&mut previous, remaining)

@@ -26,8 +26,12 @@ fn require_standby(server: &Postgres, names: &str) {
 
 async fn until_unwritable(locker: &Locker, cause: &str) {
     let state = || locker.nodes().remove(0).state;
-    eventually(cause, || matches!(state(), NodeState::Unwritable { why } if why.contains(cause)))
-        .await;
+    eventually_async(
+        cause,
+        LIMIT,
+        async || matches!(state(), NodeState::Unwritable { why } if why.contains(cause)),
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -66,7 +70,8 @@ async fn listener_leaves_a_server_that_was_made_read_only() {
     until_rows(&old, 1, LISTENING).await;
     old.sql("ALTER SYSTEM SET default_transaction_read_only = on");
     old.sql("SELECT pg_reload_conf()");
-    eventually("the reload", || old.sql("SHOW transaction_read_only") == "on").await;
+    eventually_async("the reload", LIMIT, async || old.sql("SHOW transaction_read_only") == "on")
+        .await;
     new.sql("SELECT pg_promote()");
     sleep(SECOND / 10).await;
     time::pause();
@@ -100,7 +105,7 @@ async fn missing_standby_does_not_accumulate_backends() {
         until_rows(&server, 1, WAITING).await;
         let _standby = Postgres::standby_of(server.port());
         drop(waiter.await.unwrap().unwrap());
-        eventually("readiness", || locker.is_ready()).await;
+        eventually_async("readiness", LIMIT, async || locker.is_ready()).await;
     }
 }
 
@@ -143,7 +148,7 @@ async fn unresponsive_standby_is_reported_until_the_failover() {
     require_standby(&standby, "");
     standby.sql("SELECT pg_promote()");
     drop(waiter.await.unwrap().unwrap());
-    eventually("readiness", || locker.is_ready()).await;
+    eventually_async("readiness", LIMIT, async || locker.is_ready()).await;
 }
 
 #[tokio::test]

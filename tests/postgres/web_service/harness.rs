@@ -10,15 +10,17 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
-    time::{sleep, timeout},
+    time::timeout,
 };
 use tokio_postgres::Client;
 
 use crate::support::{
     Proxy,
     client::start_fleet,
+    futures::eventually_async,
     postgres::{Postgres, url_of},
     process::{free_port, mortal_command, server_binary, spawn},
+    timing::MINUTE,
 };
 
 #[path = "../../../examples/web_service.rs"]
@@ -46,7 +48,10 @@ impl Process {
     }
 
     pub(super) async fn assert_clean_exit(&mut self) {
-        until("the process to exit", async || self.0.try_wait().unwrap().is_some()).await;
+        eventually_async("the process to exit", MINUTE, async || {
+            self.0.try_wait().unwrap().is_some()
+        })
+        .await;
         assert!(self.0.wait().unwrap().success());
     }
 }
@@ -126,7 +131,7 @@ impl Deployment {
     /// Waits until a query returns a row, and returns its first value.
     pub(super) async fn wait_for(&self, sql: &str) -> i64 {
         let mut values = Vec::new();
-        until(sql, async || {
+        eventually_async(sql, MINUTE, async || {
             values = self.column(sql).await;
             !values.is_empty()
         })
@@ -135,17 +140,11 @@ impl Deployment {
     }
 }
 
-pub(super) async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let poll = async {
-        while !condition().await {
-            sleep(POLL).await;
-        }
-    };
-    assert!(timeout(Duration::from_mins(1), poll).await.is_ok(), "timed out waiting for {what}");
-}
-
 pub(super) async fn until_ready(port: u16) {
-    until("readiness", async || status(port, "GET /ready", "").await == Some(200)).await;
+    eventually_async("readiness", MINUTE, async || {
+        status(port, "GET /ready", "").await == Some(200)
+    })
+    .await;
 }
 
 pub(super) async fn send(port: u16, route: &str, body: &str) -> io::Result<TcpStream> {

@@ -2,10 +2,10 @@
 
 use super::{
     CLOSE_GATE, OPEN_GATE, POST,
-    harness::{Deployment, send, status, until, until_ready},
+    harness::{Deployment, send, status, until_ready},
     transfer,
 };
-use crate::support::process::free_port;
+use crate::support::{futures::eventually_async, process::free_port, timing::MINUTE};
 
 /// Blocks each of the service's three steps while the gate is closed.
 const GATES: &str = "
@@ -37,7 +37,8 @@ async fn other_replica_takes_over_every_step_whose_reply_is_lost() {
 
     let _second = deployment.start_replica(second);
     let body = transfer(2, 1, 2, 70);
-    until("a transfer", async || status(second, POST, &body).await == Some(200)).await;
+    eventually_async("a transfer", MINUTE, async || status(second, POST, &body).await == Some(200))
+        .await;
     deployment.wait_for(OUTBOX_IS_EMPTY).await;
     deployment.wait_for("SELECT total FROM audits").await;
 }

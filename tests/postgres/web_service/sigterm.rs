@@ -7,10 +7,14 @@ use tokio::time::sleep;
 
 use super::{
     POST,
-    harness::{Deployment, send, until, until_ready},
+    harness::{Deployment, send, until_ready},
     transfer,
 };
-use crate::support::{process::free_port, timing::MS};
+use crate::support::{
+    futures::eventually_async,
+    process::free_port,
+    timing::{MINUTE, MS},
+};
 
 /// Makes each step slow, and counts it twice: in a sequence, which a rollback does not undo, and in a table.
 const COUNT_STEPS: &str = "
@@ -42,7 +46,10 @@ async fn every_step_ends(deployment: &Deployment) {
             let id = next_id.replace(next_id.get() + 1);
             clients.push(send(port, POST, &transfer(id, 1, 2, 1)).await.unwrap());
         }
-        until("a step to begin", async || deployment.column(BEGUN).await > before).await;
+        eventually_async("a step to begin", MINUTE, async || {
+            deployment.column(BEGUN).await > before
+        })
+        .await;
         drop(clients);
 
         // The moments cover the transfers, and a whole cycle of the leader.

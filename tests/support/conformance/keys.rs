@@ -5,9 +5,10 @@ use std::time::Duration;
 use quorumlock::{Answer, OwnerId};
 
 use super::{
-    KEY, LONG, LONGER, SHORT, SOMEONE, World, acquire, assert_lives_for, assert_taken_for_at_most,
-    assert_wrong_type, connect, eventually, extend, release, send,
+    KEY, LONG, LONGER, SHORT, SOMEONE, SOON, World, acquire, assert_lives_for,
+    assert_taken_for_at_most, assert_wrong_type, connect, extend, release, send,
 };
+use crate::futures::eventually_async;
 
 pub async fn a_free_key_is_granted_with_owner_and_ttl(world: &impl World) {
     let (link, owner) = (connect(world).await, OwnerId::random());
@@ -58,7 +59,7 @@ pub async fn a_key_of_another_type_is_neither_granted_nor_touched(world: &impl W
 pub async fn an_expired_key_is_free(world: &impl World) {
     let (link, owner) = (connect(world).await, OwnerId::random());
     send(&link, acquire(owner, SHORT)).await.expect("granted");
-    eventually("the expiry", || world.pttl(KEY) == -2).await;
+    eventually_async("the expiry", SOON, async || world.pttl(KEY) == -2).await;
     assert_eq!(send(&link, extend(owner, LONG)).await, Ok(Answer::Missing));
     assert_eq!(send(&link, acquire(OwnerId::random(), LONG)).await, Ok(Answer::Done));
     assert_taken_for_at_most(&send(&link, release(owner)).await, LONG);

@@ -9,10 +9,9 @@ use quorumlock::{
 };
 
 use super::{
-    KEY, LONG, SHORT, SOON, World, acquire, closes, connect, connect_after, eventually, ping,
-    release, send,
+    KEY, LONG, SHORT, SOON, World, acquire, closes, connect, connect_after, ping, release, send,
 };
-use crate::admit::Admitted;
+use crate::{admit::Admitted, futures::eventually_async};
 
 pub async fn a_ping_is_answered(world: &impl World) {
     let link = connect(world).await;
@@ -128,10 +127,10 @@ pub async fn a_closed_link_leaves_no_client(world: &impl World) {
     let link = connect(world).await;
     assert_eq!(world.clients(), [client_id(&link)]);
     link.link.close().await;
-    eventually("the client's end", || world.clients().is_empty()).await;
+    eventually_async("the client's end", SOON, async || world.clients().is_empty()).await;
 }
 
 pub async fn a_dropped_link_leaves_no_client(world: &impl World) {
     drop(connect(world).await);
-    eventually("the client's end", || world.clients().is_empty()).await;
+    eventually_async("the client's end", SOON, async || world.clients().is_empty()).await;
 }

@@ -9,9 +9,9 @@ use quorumlock::{
 
 use super::{
     KEY, LONG, LONGER, MARKER, SHORT, SOMEONE, SOON, World, acquire, assert_lives_for,
-    assert_taken_for_at_most, connect, eventually, extend, ms, release, send,
+    assert_taken_for_at_most, connect, extend, ms, release, send,
 };
-use crate::admit::Admitted;
+use crate::{admit::Admitted, futures::eventually_async};
 
 pub(super) const QUEUE: &str = "test:wait:lock:a";
 
@@ -161,7 +161,7 @@ pub async fn disconnected_waiter_is_skipped(world: &impl World) {
     assert!(waits(&gone, wait(first, 1)).await);
     assert!(waits(&link, wait(second, 1)).await);
     drop(gone);
-    eventually("the end of the connection", || world.clients().len() == 1).await;
+    eventually_async("the end of the connection", SOON, async || world.clients().len() == 1).await;
     assert_eq!(send(&link, release(holder)).await, done());
     assert_eq!(next_hand_off(&mut link).await.owner, second);
     assert_holds(world, second);

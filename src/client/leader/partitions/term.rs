@@ -1,8 +1,8 @@
 //! One replica's leadership of one partition.
 
 use std::{
-    fmt::Display, future::poll_fn, mem::DropGuard, ops::Deref, panic::AssertUnwindSafe, pin::pin,
-    sync::Arc, time::Duration,
+    fmt::Display, future::poll_fn, mem, ops::Deref, panic::AssertUnwindSafe, pin::pin, sync::Arc,
+    time::Duration,
 };
 
 use futures::FutureExt;
@@ -131,7 +131,7 @@ impl Term {
         // The balancer counts the partition until its release is due, but the guard's clones stop earlier.
         let _stop_on_drop = self.stop.clone().drop_guard();
         // Signals the end of the term to the tasks that still have its guard, even if it is aborted.
-        let stop = DropGuard::new(self.stop.child_token(), |stop| {
+        let stop = mem::DropGuard::new(self.stop.child_token(), |stop| {
             lease.loss().end_guard();
             stop.cancel();
         });

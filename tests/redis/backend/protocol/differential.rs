@@ -27,9 +27,7 @@ use tokio::{
 
 use super::conformance::RealWorld;
 use crate::support::{
-    admit::Admitted,
-    conformance::{World, eventually},
-    sim_world::SimWorld,
+    admit::Admitted, conformance::World, futures::eventually_async, sim_world::SimWorld,
 };
 
 const SEQUENCES: u32 = 500;
@@ -212,7 +210,8 @@ impl<W: World> Side<W> {
                 }
                 Step::Lapse(key) => {
                     world.set(key, "another", Some(Duration::from_millis(1)));
-                    eventually("the end of the ttl", || world.pttl(key) == -2).await;
+                    eventually_async("the end of the ttl", LIMIT, async || world.pttl(key) == -2)
+                        .await;
                 }
                 Step::Delete(key) => world.delete(key),
                 Step::FlushScripts => world.flush_scripts(),

@@ -23,7 +23,7 @@ use crate::support::{
 const KEY: &str = "{quorumlock:}account";
 
 mod guide {
-    include!("../../redis/fenced/guide.rs");
+    include!("../../fenced/guide.rs");
 
     pub(super) async fn withdraw_ten(locker: &Locker, redis: &FenceConnection) -> bool {
         pay(locker, redis).await.unwrap()

@@ -23,7 +23,10 @@ use tokio::{
 use crate::{
     fixture::{DEFAULT_TTL, one_client, two_clients},
     logs::Logs,
-    support::timing::{MINUTE, MS, SECS},
+    support::{
+        futures::eventually_async,
+        timing::{MINUTE, MS, SECS},
+    },
 };
 
 /// Within this time, a replica has joined and taken the free partitions of its share.
@@ -242,15 +245,6 @@ async fn work_that_cannot_start_is_reported() {
     assert!(warning.contains("has not started"), "{warning}");
 }
 
-async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let poll = async {
-        while !condition().await {
-            sleep(MS(20)).await;
-        }
-    };
-    assert!(timeout(2 * MINUTE, poll).await.is_ok(), "timed out waiting for {what}");
-}
-
 /// A blocked thread stops virtual time, so this test runs in real time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
@@ -291,23 +285,29 @@ async fn blocked_term_keeps_its_lock_while_the_others_work_and_move() {
         Ok(())
     });
     let warnings = || logs.messages().concat().matches("is blocked").count();
-    until("the warning", async || warnings() > 0).await;
+    eventually_async("the warning", 2 * MINUTE, async || warnings() > 0).await;
     let before = steps.load(Ordering::Relaxed);
-    until("the other terms", async || steps.load(Ordering::Relaxed) > before + 6).await;
+    eventually_async("the other terms", 2 * MINUTE, async || {
+        steps.load(Ordering::Relaxed) > before + 6
+    })
+    .await;
 
     spawn_replica(&connect("second").await, partitions, idle);
     let share_of_second = async || {
         let holders = first.holders_with_prefix("orders#partition-").await.unwrap();
         holders.iter().filter(|(_, holder)| holder.identity() == "second").count()
     };
-    until("an even share", async || share_of_second().await == 2).await;
+    eventually_async("an even share", 2 * MINUTE, async || share_of_second().await == 2).await;
 
     replica.abort();
-    until("the last term that can move", async || share_of_second().await == 3).await;
+    eventually_async("the last term that can move", 2 * MINUTE, async || {
+        share_of_second().await == 3
+    })
+    .await;
     assert_eq!(first.holder("orders#partition-0").await.unwrap().unwrap().identity(), "first");
 
     drop(unblock);
-    until("the blocked term", async || share_of_second().await == 4).await;
+    eventually_async("the blocked term", 2 * MINUTE, async || share_of_second().await == 4).await;
     assert_eq!(warnings(), 1);
     assert!(!ran_on_client_thread.load(Ordering::Relaxed));
 }

@@ -1,10 +1,12 @@
-//! Faults between the commands of a handshake and an inspection.
+//! The commands of a connection, and faults between those of a handshake and an inspection.
+
+use std::collections::BTreeSet;
 
 use quorumlock::{Locker, sim::SimCluster};
 use tokio::time::sleep;
 
 use crate::{
-    fixture::{connect_with, new_cluster},
+    fixture::{connect, connect_with, new_cluster},
     support::timing::{MINUTE, MS},
 };
 
@@ -37,4 +39,35 @@ async fn data_loss_at_any_point_of_a_first_inspection_admits_no_second_holder() 
         }
         assert!(has_swept_the_inspection);
     }
+}
+
+// A node flushed during inspection must not appear to be intact and to have granted nothing.
+#[tokio::test(start_paused = true)]
+async fn inspection_reads_the_marker_after_the_state_it_validates() {
+    let cluster = new_cluster(1);
+    cluster.start_trace();
+    let _locker = connect(&cluster).await;
+
+    let trace = cluster.take_trace();
+    let read = trace.lines().filter_map(|line| line.split_once("(GET ")?.1.split('"').nth(1));
+    let first: Vec<_> = read.take(3).collect();
+    assert_eq!(first, ["quorumlock:max", "quorumlock:waited", "quorumlock:marker"], "{trace}");
+}
+
+// A proxy may send a reply to the wrong connection. Detecting that requires distinct call IDs.
+#[tokio::test(start_paused = true)]
+async fn connections_use_distinct_call_ids() {
+    const CONNECTIONS: usize = 3;
+    let cluster = new_cluster(1);
+    let mut first_ids = BTreeSet::new();
+    for _ in 0..CONNECTIONS {
+        let locker = connect(&cluster).await;
+        cluster.start_trace();
+        locker.try_acquire("r").await.unwrap().release().await.unwrap();
+
+        let trace = cluster.take_trace();
+        let header = trace.split('"').find(|argument| argument.starts_with("acquire ")).unwrap();
+        first_ids.insert(header.rsplit(' ').next().unwrap().parse::<u64>().unwrap());
+    }
+    assert_eq!(first_ids.len(), CONNECTIONS, "{first_ids:?}");
 }

@@ -24,7 +24,6 @@ const WAIT: Duration = Duration::from_millis(2_022);
 /// A maximum TTL so long that a node voting within [`LIMIT`] must have skipped quarantine.
 const LONG: Duration = Duration::from_mins(1);
 const KEEPS_ALL: [&str; 4] = ["--appendonly", "yes", "--appendfsync", "always"];
-const MARKER: &str = "quorumlock:marker";
 
 fn builder(max_ttl: Duration) -> LockerBuilder {
     Locker::builder().ttl(MAX_TTL).max_ttl(max_ttl).node_timeout(MAX_TTL / 2)
@@ -353,26 +352,4 @@ async fn changed_node_list_requires_new_fleet() {
     });
     let error = first.try_acquire("r").await.unwrap_err();
     assert!(error.to_string().contains("a different node list"), "{error}");
-}
-
-// A node flushed during inspection must not appear to be intact and to have granted nothing.
-#[tokio::test]
-async fn inspection_reads_the_marker_after_the_state_it_validates() {
-    let server = Server::with_args(&["--slowlog-log-slower-than", "0"]);
-    let builder = new_fleet(MAX_TTL).urls(&server.url());
-    let _redlock = builder.connect().await.unwrap();
-    let log = server.command(&["SLOWLOG", "GET", "-1"]).into_array();
-    // Entries are newest first, and contain an ID, timestamp, duration and command.
-    let commands = log.into_iter().rev().map(|entry| entry.into_array().remove(3).into_array());
-    let got: Vec<String> = commands
-        .map(|command| command.into_iter().filter_map(Reply::into_text).collect::<Vec<_>>())
-        .filter(|command| command.first().is_some_and(|name| name == "GET"))
-        .map(|command| command[1].clone())
-        .collect();
-    // The first inspection precedes any script that could read the same keys.
-    assert_eq!(
-        got.get(..3),
-        Some(&["quorumlock:max", "quorumlock:waited", MARKER].map(str::to_owned)[..]),
-        "{got:?}"
-    );
 }

@@ -328,27 +328,3 @@ async fn denied_release_does_not_block_the_node() {
     locker.try_acquire("other").await.expect("a lock").release().await.expect("released");
     assert!(locker.nodes().iter().all(|node| node.owed_releases == 0));
 }
-
-// A proxy may send a reply to the wrong connection. Detecting that requires distinct sequence
-// numbers.
-#[tokio::test]
-async fn connections_use_distinct_sequence_numbers() {
-    let server = Server::start();
-    server.command(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]);
-    let node = RedisNode::from_url(&server.url(), LIMIT).expect("a good URL");
-    let mut numbers = BTreeSet::new();
-    for _ in 0..3 {
-        let link = Admitted::admit(node.connect(&[]).await.expect("a connection")).await;
-        server.command(&["SLOWLOG", "RESET"]);
-        let owner = OwnerId::random();
-        let extend = |key: &str| Operation::Extend { key: Key::new(key), owner, ttl_ms: LONG_MS };
-        let all = vec![extend("a"), extend("b")];
-        link.call_batch(all, LIMIT).await.expect("a reply");
-        let replies = format!("{:?}", server.command(&["SLOWLOG", "GET", "1"]));
-        let (_, arguments) = replies.rsplit_once("\"b\"").expect("the last key");
-        let header = arguments.split('"').nth(1).expect("the header");
-        numbers.insert(header.rsplit(' ').next().expect("the call ID").to_owned());
-    }
-    assert_eq!(numbers.len(), 3, "{numbers:?}");
-    assert!(numbers.iter().all(|number| number.parse::<u64>().is_ok()), "{numbers:?}");
-}

@@ -107,35 +107,6 @@ async fn client_that_cannot_mirror_is_diagnosed_and_loses_an_evicted_lock() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn record_that_is_older_than_the_mirror_is_protected_once_it_is_read() {
-    let server = cache(100);
-    server.set_raw("quorumlock:done:job", "earlier", Some(HOUR));
-    let locker = builder(server.url()).connect().await.unwrap();
-    for _ in 0..2 {
-        assert_eq!(
-            locker.once("job", HOUR, async |_| Ok::<(), ()>(())).await,
-            Ok(Once::AlreadyRan)
-        );
-        server.del("quorumlock:done:job");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn administration_uses_the_mirror_before_the_first_inspection() {
-    let server = cache(100);
-    let locker = builder(server.url()).connect().await.unwrap();
-    let lazy = || builder(server.url()).connect_lazy().unwrap();
-    for _ in 0..5 {
-        let _outcome = locker.once("job", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
-        server.del("quorumlock:done:job");
-        assert_eq!(lazy().completions().await.unwrap(), ["job"]);
-        assert!(lazy().delete_completion("job").await.unwrap());
-        assert_eq!(locker.completion_ttl("job").await, Ok(None));
-        assert!(!lazy().diagnose().await[0].problems.concat().contains("evict"));
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn inspector_without_hash_permissions_reports_the_true_state_and_frees_nothing() {
     let server = cache(100);
     let locker = builder(server.url()).connect().await.unwrap();

@@ -10,7 +10,9 @@ use quorumlock::{
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    fixture::{connect_with, new_cluster, patient, process_with, seeded_cluster},
+    fixture::{
+        connect, connect_with, new_cluster, new_fleet, patient, process_with, seeded_cluster,
+    },
     support::timing::{HOUR, MS, SECS},
 };
 
@@ -386,4 +388,30 @@ async fn batched_reads_protect_the_records_that_are_older_than_the_mirror() {
     assert_eq!(count_runs().await, 0);
     cluster.evict(0, |key| key.contains(":done:"));
     assert_eq!(count_runs().await, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn record_that_is_older_than_the_mirror_is_protected_once_it_is_read() {
+    let cluster = cache();
+    cluster.set_key(0, "quorumlock:done:job", Some("earlier"), Some(HOUR));
+    let locker = connect(&cluster).await;
+    for _ in 0..2 {
+        let outcome = locker.once("job", HOUR, async |_| Ok::<(), ()>(())).await;
+        assert_eq!(outcome, Ok(Once::AlreadyRan));
+        evict_all(&cluster);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn administration_uses_the_mirror_before_the_first_inspection() {
+    let cluster = cache();
+    let locker = connect(&cluster).await;
+    let lazy = || new_fleet().sim(&cluster).connect_lazy().unwrap();
+    let _outcome = locker.once("job", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
+    evict_all(&cluster);
+
+    assert_eq!(lazy().completions().await.unwrap(), ["job"]);
+    assert!(lazy().delete_completion("job").await.unwrap());
+    assert_eq!(locker.completion_ttl("job").await, Ok(None));
+    assert!(!lazy().diagnose().await[0].problems.concat().contains("evict"));
 }

@@ -14,5 +14,5 @@ async fn idle_client_warns_of_a_dead_member() {
     etcds.kill(2);
     let expected = format!(":{} has not voted", etcds.port(2));
     let has_warned = || logs.messages().iter().any(|message| message.contains(&expected));
-    eventually_async("the warning", Duration::from_mins(1) + LIMIT, async || has_warned()).await;
+    eventually_async("the warning", Duration::from_mins(1) + LIMIT, has_warned).await;
 }

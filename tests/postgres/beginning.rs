@@ -139,7 +139,7 @@ async fn blocked_check_warns_once_and_keeps_waiting() {
             postgres::begin(&mut client, "a", token(2)).await.unwrap().commit().await.unwrap();
         },
         async {
-            eventually_async("the warnings", LIMIT, async || logs.messages().len() == 2).await;
+            eventually_async("the warnings", LIMIT, || logs.messages().len() == 2).await;
             paused.commit().await.unwrap();
         }
     );

@@ -61,7 +61,7 @@ impl Certificates {
         let expiry = || Instant::now() + guard.remaining();
         let old_expiry = expiry();
         let is_renewed = || expiry() > old_expiry + Duration::from_secs(2);
-        eventually_async("a renewal", 2 * LIMIT, async || is_renewed()).await;
+        eventually_async("a renewal", 2 * LIMIT, is_renewed).await;
         guard.release().await.unwrap();
     }
 }

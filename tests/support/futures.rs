@@ -1,7 +1,7 @@
 //! Helpers for cancelling futures and waiting without blocking the runtime.
 
 use std::{
-    future::poll_fn,
+    future::{poll_fn, ready},
     pin::pin,
     task::Poll,
     time::{Duration, Instant},
@@ -30,7 +30,16 @@ pub async fn give_up_after<F: Future>(polls: usize, future: F) -> Option<F::Outp
 }
 
 /// As [`eventually`](super::eventually), for tests on a current-thread runtime.
-pub async fn eventually_async(what: &str, limit: Duration, mut cond: impl AsyncFnMut() -> bool) {
+pub async fn eventually_async(what: &str, limit: Duration, mut cond: impl FnMut() -> bool) {
+    eventually_resolves(what, limit, || ready(cond())).await;
+}
+
+/// The same, for a condition that is a future.
+pub async fn eventually_resolves<F: Future<Output = bool>>(
+    what: &str,
+    limit: Duration,
+    mut cond: impl FnMut() -> F,
+) {
     let started = Instant::now();
     loop {
         let began = started.elapsed();

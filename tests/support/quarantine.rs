@@ -71,8 +71,7 @@ pub async fn until_quarantined_beyond(locker: &Locker, time: Instant) {
     let lasts =
         |state| matches!(state, NodeState::Quarantined { until: Some(end), .. } if end > time);
     let are_all_quarantined = || locker.nodes().into_iter().all(|node| lasts(node.state));
-    eventually_async("a quarantine that outlasts the lock", LIMIT, async || are_all_quarantined())
-        .await;
+    eventually_async("a quarantine that outlasts the lock", LIMIT, are_all_quarantined).await;
 }
 
 /// Asserts that `status` succeeds on the unused servers `nodes`, and that `run -n` succeeds there without

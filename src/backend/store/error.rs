@@ -61,3 +61,61 @@ impl StoreError {
         Self::Throttled(cause.into(), retry_after)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    };
+
+    use super::*;
+    use crate::{
+        Locker,
+        store::{Entry, MemoryStore, Store, Stored},
+    };
+
+    /// A store that sends no writes while its flag is set.
+    struct Crowded(MemoryStore, Arc<AtomicBool>);
+
+    impl Store for Crowded {
+        async fn get(&self, key: &str) -> Result<Option<Stored>> {
+            self.0.get(key).await
+        }
+
+        async fn put(
+            &self,
+            key: &str,
+            expected: Option<u64>,
+            entry: &Entry,
+        ) -> Result<Option<u64>> {
+            if self.1.load(Relaxed) {
+                return Err(StoreError::throttled(Congested, Duration::ZERO));
+            }
+            self.0.put(key, expected, entry).await
+        }
+
+        async fn delete(&self, key: &str, expected: u64) -> Result<bool> {
+            self.0.delete(key, expected).await
+        }
+
+        async fn list(&self, prefix: &str) -> Result<Vec<(String, Stored)>> {
+            self.0.list(prefix).await
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn congestion_is_an_overload_and_leaves_the_client_ready() {
+        let is_congested = Arc::new(AtomicBool::new(false));
+        let store = Crowded(MemoryStore::new(), Arc::clone(&is_congested));
+        let cluster = crate::sim::SimCluster::new(1);
+        let locker = Locker::builder().sim(&cluster).store(store).connect().await.unwrap();
+
+        is_congested.store(true, Relaxed);
+        for _ in 0..30 {
+            let error = locker.try_acquire("r").await.unwrap_err();
+            assert!(error.is_overloaded() && locker.is_ready(), "{error}");
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+}

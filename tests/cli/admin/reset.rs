@@ -119,7 +119,7 @@ async fn move_fleet(old: &[String], new: &[String]) -> Result<usize, ResetError>
 }
 
 async fn until_watched(server: &Server) {
-    eventually_async("a watched marker", LIMIT, async || {
+    eventually_async("a watched marker", LIMIT, || {
         server.get(MARKER).unwrap().contains("\nwatched: ")
     })
     .await;
@@ -227,7 +227,7 @@ async fn reset_detects_a_lock_that_is_released_during_its_wait() {
             } else {
                 locker.acquire("a").await.unwrap().release().await.ok();
             }
-            eventually_async("the release", LIMIT, async || {
+            eventually_async("the release", LIMIT, || {
                 !fleet[0].exists("quorumlock:lock:a") && !fleet[0].exists("a")
             })
             .await;
@@ -278,17 +278,16 @@ async fn client_refuses_a_retired_node_that_restarts_empty() {
     let forgotten = builder(&old.urls()).connect().await.unwrap();
     let is_refused = || matches!(forgotten.nodes()[0].state, NodeState::Refused { .. });
     move_fleet(&old.urls(), &new.urls()).await.unwrap();
-    eventually_async("the refusal", LIMIT, async || is_refused()).await;
+    eventually_async("the refusal", LIMIT, is_refused).await;
     old[0].restart();
     let inspections = || old[0].calls("get");
-    eventually_async("several inspections", LIMIT, async || inspections() >= 12 && is_refused())
-        .await;
+    eventually_async("several inspections", LIMIT, || inspections() >= 12 && is_refused()).await;
     let error = forgotten.try_acquire("a").await.unwrap_err().to_string();
     assert!(error.contains("was retired by a fleet reset"), "{error}");
     assert_eq!(old[0].keys(), [""; 0]);
 
     move_fleet(&new.urls(), &old.urls()).await.unwrap();
-    eventually_async("the node to vote again", LIMIT, async || forgotten.is_ready()).await;
+    eventually_async("the node to vote again", LIMIT, || forgotten.is_ready()).await;
 }
 
 #[test]

@@ -143,7 +143,7 @@ async fn roll_out(warms_up: bool, versions: &[Version]) -> Findings {
             replica.turns.set(0);
         }
         let have_worked = || replicas.iter().all(|replica| replica.turns.get() >= TURNS);
-        eventually_async("every replica's turns", 3 * LIMIT, async || have_worked()).await;
+        eventually_async("every replica's turns", 3 * LIMIT, have_worked).await;
     };
 
     let operator = async {

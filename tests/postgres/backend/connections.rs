@@ -156,9 +156,9 @@ async fn release_notifies_the_channel_of_the_direct_connection() {
     drop(guard);
     // The waiter succeeds even though its notification is lost.
     drop(waiter.await.unwrap().unwrap());
-    eventually_async("the notification", LIMIT, async || direct.swallowed_bytes() > 0).await;
+    eventually_async("the notification", LIMIT, || direct.swallowed_bytes() > 0).await;
     direct.cut_and_pass();
-    eventually_async("a new connection", LIMIT, async || direct.connections() > 1).await;
+    eventually_async("a new connection", LIMIT, || direct.connections() > 1).await;
 }
 
 #[tokio::test]
@@ -176,7 +176,7 @@ async fn idle_connection_is_pinged() {
     time::resume();
     // A ping consists of the transaction prefix alone.
     let pings = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SET % = off'";
-    eventually_async("a ping", LIMIT, async || server.sql(pings) != "0").await;
+    eventually_async("a ping", LIMIT, || server.sql(pings) != "0").await;
 }
 
 #[tokio::test]

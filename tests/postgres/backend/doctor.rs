@@ -158,7 +158,7 @@ async fn writability_is_checked_with_a_query_for_the_primary() {
     let server = Postgres::with_settings(&["log_statement=all", "logging_collector=on"]);
     connect(server.port()).await.shutdown().await;
     let log = || server.sql("SELECT pg_read_file(pg_current_logfile())");
-    eventually_async("the log", LIMIT, async || log().contains("quorumlock.probe")).await;
+    eventually_async("the log", LIMIT, || log().contains("quorumlock.probe")).await;
     assert!(!log().contains("SHOW transaction_read_only"));
     assert!(log().contains("statement: SET LOCAL lock_timeout = 1000; SELECT pg_is_in_recovery()"));
 }

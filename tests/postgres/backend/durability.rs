@@ -36,7 +36,7 @@ async fn crash_keeps_leases_and_completions_but_suspends_grants() {
 
     server.sql("DROP SCHEMA quorumlock CASCADE");
     locker.try_acquire("a").await.unwrap_err();
-    eventually_async("a new schema in quarantine", LIMIT, async || is_quarantined(&locker)).await;
+    eventually_async("a new schema in quarantine", LIMIT, || is_quarantined(&locker)).await;
 }
 
 #[tokio::test]
@@ -72,7 +72,7 @@ async fn writes_count_only_once_they_are_replicated() {
     let locker = connect(server.port()).await;
     let cancel = format!("SELECT pg_cancel_backend(pid) FROM {AWAITING_STANDBY}");
     let interrupt =
-        || eventually_async("the call to fail", LIMIT, async || server.sql(&cancel) == "never");
+        || eventually_async("the call to fail", LIMIT, || server.sql(&cancel) == "never");
     let job = locker.once("job", HOUR, async |guard: &mut LockGuard| {
         require_standby(&server);
         tokio::select! {

@@ -80,8 +80,7 @@ async fn short_lease_does_not_wait_for_the_timeout_of_another_call() {
                 renewed(&short).await;
             },
             async {
-                eventually_async("a lost request", LIMIT, async || proxy.swallowed_bytes() > 0)
-                    .await;
+                eventually_async("a lost request", LIMIT, || proxy.swallowed_bytes() > 0).await;
                 proxy.pass();
             }
         );

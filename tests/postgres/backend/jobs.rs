@@ -42,7 +42,7 @@ async fn trigger_runs_once_although_its_reply_is_lost() {
             until_rows(&server, 1, write).await;
             proxy.drop_replies();
             blocker.batch_execute("COMMIT").await.unwrap();
-            eventually_async("the run", LIMIT, async || runs.get() == 1).await;
+            eventually_async("the run", LIMIT, || runs.get() == 1).await;
             proxy.cut_and_pass();
         };
         let (result, ()) = tokio::join!(operator.trigger_job("job"), lose_reply);

@@ -294,7 +294,7 @@ async fn command_accepts_each_form_from_each_source() {
         .write("pg_hba.conf", "local all all trust\nhost all app all md5\nhost all all all trust");
     server.sql("SELECT pg_reload_conf()");
     let bare = format!("host=127.0.0.1,127.0.0.1 port={port} dbname=postgres");
-    eventually_async("the new rules", LIMIT, async || {
+    eventually_async("the new rules", LIMIT, || {
         !accepts_psql(&server, &format!("{bare} user=app password=x"))
     })
     .await;

@@ -96,7 +96,7 @@ fn spawn_acquire(locker: &Locker, name: &str) -> JoinHandle<Result<LockGuard, Ac
 }
 
 async fn until_rows(server: &Postgres, count: usize, source: &str) {
-    eventually_async(&format!("{count} rows in {source}"), LIMIT, async || {
+    eventually_async(&format!("{count} rows in {source}"), LIMIT, || {
         server.sql(&format!("SELECT count(*) FROM {source}")) == count.to_string()
     })
     .await;
@@ -105,7 +105,7 @@ async fn until_rows(server: &Postgres, count: usize, source: &str) {
 /// Waits for the next successful renewal.
 async fn renewed(guard: &LockGuard) {
     let mut previous = guard.remaining();
-    eventually_async("a renewal", LIMIT, async || {
+    eventually_async("a renewal", LIMIT, || {
         let remaining = guard.remaining();
         assert!(!remaining.is_zero(), "lost {guard:?}");
         remaining > std::mem::replace(&mut previous, remaining)

@@ -54,8 +54,7 @@ async fn changed_server_database_or_tls_mode_is_refused() {
         pool.set_connect_options(changed);
         let locker = settings.connect_lazy().unwrap();
         let state = || locker.nodes()[0].state.to_string();
-        eventually_async("the refusal", LIMIT, async || state().contains("settings have changed"))
-            .await;
+        eventually_async("the refusal", LIMIT, || state().contains("settings have changed")).await;
     }
 }
 
@@ -67,8 +66,6 @@ async fn socket_is_used_and_required_tls_is_not_weakened() {
     let options: PgConnectOptions = server.tcp_url().parse().unwrap();
     let pool = PgPool::connect_lazy_with(options.ssl_mode(PgSslMode::Require));
     let locker = with_settings(&pool).connect_lazy().unwrap();
-    eventually_async("the refusal", LIMIT, async || {
-        locker.nodes()[0].state.to_string().contains("TLS")
-    })
-    .await;
+    eventually_async("the refusal", LIMIT, || locker.nodes()[0].state.to_string().contains("TLS"))
+        .await;
 }

@@ -96,8 +96,7 @@ async fn killed_backend_costs_no_quarantine() {
     let id = victim.query_one("SELECT pg_backend_pid()", &[]).await.unwrap().get(0);
     let pid = rustix::process::Pid::from_raw(id).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap();
-    eventually_async("the server to restart its backends", LIMIT, async || bystander.is_closed())
-        .await;
+    eventually_async("the server to restart its backends", LIMIT, || bystander.is_closed()).await;
     // The wait timeout is shorter than this client's TTL.
     let other = locker.acquire("b").await.unwrap();
     assert!(locker.try_acquire("a").await.unwrap_err().is_contended());
@@ -130,7 +129,7 @@ async fn connected_client_remembers_the_ttls_that_a_backup_lacks() {
     let locker = default(&server).connect().await.unwrap();
     server.sql(&format!("DROP SCHEMA quorumlock CASCADE; {dump}"));
     assert!(locker.try_acquire("a").await.unwrap_err().to_string().contains("quarantined"));
-    eventually_async("the recorded TTL", LIMIT, async || latest(&server) == "restore 40").await;
+    eventually_async("the recorded TTL", LIMIT, || latest(&server) == "restore 40").await;
 }
 
 #[tokio::test]
@@ -209,7 +208,7 @@ async fn restart_counts_as_a_failover_if_the_timeline_is_withheld() {
     let locker = builder(&url_as("app", &server)).connect().await.unwrap();
     drop(locker.try_acquire("a").await.unwrap());
     server.restart();
-    eventually_async("a quarantine", LIMIT, async || is_quarantined(&locker)).await;
+    eventually_async("a quarantine", LIMIT, || is_quarantined(&locker)).await;
 }
 
 /// Moving the expiry time back has the same effect as a new server whose clock is ahead.
@@ -382,7 +381,7 @@ async fn clients_write_nothing_during_a_restore() {
         assert!(error.contains("restored completely"), "{error}");
         server.sql(&rest);
     }
-    eventually_async("a quarantine", LIMIT, async || is_quarantined(&locker)).await;
+    eventually_async("a quarantine", LIMIT, || is_quarantined(&locker)).await;
 }
 
 #[tokio::test]
@@ -413,7 +412,7 @@ async fn operator_shortens_a_long_quarantine_unless_a_long_lock_is_held() {
     let locker = default(&server).new_fleet().max_ttl(60 * SECOND).connect().await.unwrap();
     let guard = locker.with_options(ttl(60)).acquire("long").await.unwrap();
     server.sql("DELETE FROM quorumlock.marker; SELECT quorumlock.quarantine_ms(true)");
-    eventually_async("a quarantine", LIMIT, async || is_quarantined(&locker)).await;
+    eventually_async("a quarantine", LIMIT, || is_quarantined(&locker)).await;
     let held = AdmitError::Held { lock: Some("long".to_owned()), ttl: 60 * SECOND };
     assert_eq!(default(&server).prepare_admit().await.unwrap_err(), held);
     guard.release().await.unwrap();
@@ -442,7 +441,7 @@ async fn admitting_an_unused_schema_still_waits_for_short_locks() {
     assert_eq!(plan.wait(), 10 * SECOND);
     tokio::select! {
         result = plan.apply() => panic!("the command did not wait: {result:?}"),
-        () = eventually_async("a short quarantine", LIMIT, async || latest(&server) == "restore 10") => {}
+        () = eventually_async("a short quarantine", LIMIT, || latest(&server) == "restore 10") => {}
     }
 }
 
@@ -471,8 +470,7 @@ async fn admit_names_the_ttl_of_a_client_that_restores_the_quarantine() {
 
     let plan = default(&server).prepare_admit().await.unwrap();
     let client_probes = async {
-        eventually_async("a short quarantine", LIMIT, async || latest(&server) == "restore 10")
-            .await;
+        eventually_async("a short quarantine", LIMIT, || latest(&server) == "restore 10").await;
         server.sql("SELECT quorumlock.probe(true, true, 60000, 0)");
     };
     let error = tokio::join!(plan.apply(), client_probes).0.unwrap_err().to_string();

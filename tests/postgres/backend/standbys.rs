@@ -29,7 +29,7 @@ async fn until_unwritable(locker: &Locker, cause: &str) {
     eventually_async(
         cause,
         LIMIT,
-        async || matches!(state(), NodeState::Unwritable { why } if why.contains(cause)),
+        || matches!(state(), NodeState::Unwritable { why } if why.contains(cause)),
     )
     .await;
 }
@@ -70,8 +70,7 @@ async fn listener_leaves_a_server_that_was_made_read_only() {
     until_rows(&old, 1, LISTENING).await;
     old.sql("ALTER SYSTEM SET default_transaction_read_only = on");
     old.sql("SELECT pg_reload_conf()");
-    eventually_async("the reload", LIMIT, async || old.sql("SHOW transaction_read_only") == "on")
-        .await;
+    eventually_async("the reload", LIMIT, || old.sql("SHOW transaction_read_only") == "on").await;
     new.sql("SELECT pg_promote()");
     sleep(SECOND / 10).await;
     time::pause();
@@ -105,7 +104,7 @@ async fn missing_standby_does_not_accumulate_backends() {
         until_rows(&server, 1, WAITING).await;
         let _standby = Postgres::standby_of(server.port());
         drop(waiter.await.unwrap().unwrap());
-        eventually_async("readiness", LIMIT, async || locker.is_ready()).await;
+        eventually_async("readiness", LIMIT, || locker.is_ready()).await;
     }
 }
 
@@ -148,7 +147,7 @@ async fn unresponsive_standby_is_reported_until_the_failover() {
     require_standby(&standby, "");
     standby.sql("SELECT pg_promote()");
     drop(waiter.await.unwrap().unwrap());
-    eventually_async("readiness", LIMIT, async || locker.is_ready()).await;
+    eventually_async("readiness", LIMIT, || locker.is_ready()).await;
 }
 
 #[tokio::test]

@@ -93,10 +93,10 @@ async fn client_that_cannot_connect_for_acquisitions_is_not_ready() {
     let results = join_all(names.iter().map(|name| locker.try_acquire(name))).await;
     assert!(results.iter().any(Result::is_err));
     let state = || locker.nodes().remove(0).state.to_string();
-    eventually_async("the cause", LIMIT, async || state().contains("too many connections")).await;
+    eventually_async("the cause", LIMIT, || state().contains("too many connections")).await;
     assert!(!locker.is_ready());
     server.sql("ALTER ROLE app CONNECTION LIMIT -1");
-    eventually_async("readiness", LIMIT, async || locker.is_ready()).await;
+    eventually_async("readiness", LIMIT, || locker.is_ready()).await;
 }
 
 #[tokio::test]
@@ -107,12 +107,10 @@ async fn slow_probe_keeps_the_connection_for_renewals() {
     let observer = builder(&url_of(proxy.port())).inspect_only().connect().await.unwrap();
     let connections = proxy.connections();
     proxy.hold();
-    eventually_async("a timeout", LIMIT, async || {
-        observer.nodes()[0].state == NodeState::Unresponsive
-    })
-    .await;
+    eventually_async("a timeout", LIMIT, || observer.nodes()[0].state == NodeState::Unresponsive)
+        .await;
     proxy.pass();
-    eventually_async("readiness", LIMIT, async || observer.is_ready()).await;
+    eventually_async("readiness", LIMIT, || observer.is_ready()).await;
     assert_eq!(proxy.connections(), connections);
 }
 
@@ -155,21 +153,19 @@ async fn server_that_rejects_every_grant_is_unwritable_until_a_write_succeeds() 
     eventually_async(
         "the cause",
         LIMIT,
-        async || matches!(state(), NodeState::Unwritable { why } if why.contains("no space")),
+        || matches!(state(), NodeState::Unwritable { why } if why.contains("no space")),
     )
     .await;
     server.sql("DROP FUNCTION act CASCADE");
-    eventually_async("readiness", LIMIT, async || locker.is_ready()).await;
+    eventually_async("readiness", LIMIT, || locker.is_ready()).await;
     assert_eq!(server.sql("SELECT count(*) FROM quorumlock.holders"), "0");
 
     server.sql("ALTER SYSTEM SET default_transaction_read_only = on");
     server.sql("SELECT pg_reload_conf()");
-    eventually_async("the reload", LIMIT, async || {
-        server.sql("SHOW transaction_read_only") == "on"
-    })
-    .await;
+    eventually_async("the reload", LIMIT, || server.sql("SHOW transaction_read_only") == "on")
+        .await;
     locker.try_acquire("a").await.unwrap_err();
-    eventually_async("a read-only server", LIMIT, async || !locker.is_ready()).await;
+    eventually_async("a read-only server", LIMIT, || !locker.is_ready()).await;
 }
 
 #[tokio::test]

@@ -21,7 +21,7 @@ async fn ticket_ends_with_a_crash_but_not_with_a_restart() {
     server.restart();
     assert_eq!(locker.resume(&second).await.unwrap_err(), ResumeError::Gone);
     assert_eq!(server.sql("SELECT length_ms FROM quorumlock.admission"), "10000");
-    eventually_async("the release", LIMIT, async || {
+    eventually_async("the release", LIMIT, || {
         server.sql("SELECT count(*) FROM quorumlock.holders WHERE identity = 'detached lock'")
             == "0"
     })
@@ -66,7 +66,7 @@ async fn undo_waits_for_its_swap() {
     swapping.batch_execute(&swap).await.unwrap();
     let commit = async {
         let blocked = "SELECT count(*) FROM pg_locks WHERE NOT granted";
-        eventually_async("the undo to wait", LIMIT, async || server.sql(blocked) != "0").await;
+        eventually_async("the undo to wait", LIMIT, || server.sql(blocked) != "0").await;
         swapping.batch_execute("COMMIT").await
     };
     tokio::try_join!(undoing.batch_execute(&undo), commit).unwrap();

@@ -207,11 +207,11 @@ async fn upgrade_that_a_dump_blocks_is_retried() {
     let started = Instant::now();
     let locker = builder(&url_as("owner", &server)).connect_lazy().unwrap();
     let is_blocked = || locker.nodes()[0].state.to_string().contains("cannot upgrade the schema");
-    eventually_async("a failed upgrade", LIMIT, async || is_blocked()).await;
+    eventually_async("a failed upgrade", LIMIT, is_blocked).await;
     assert!(!is_upgraded(&server) && locker.try_acquire("a").await.unwrap_err().is_retryable());
 
     drop(dump);
-    eventually_async("the upgrade", LIMIT, async || is_upgraded(&server)).await;
+    eventually_async("the upgrade", LIMIT, || is_upgraded(&server)).await;
     assert!(started.elapsed() >= SECOND, "each attempt delays the other clients");
     assert_eq!(run_once(&locker).await, Once::Ran(()));
 }
@@ -356,7 +356,7 @@ async fn running_client_upgrades_a_restored_revision_2() {
     let server = Postgres::start();
     let _locker = connect(server.port()).await;
     server.sql(&format!("DROP SCHEMA quorumlock CASCADE; {REVISION_2}"));
-    eventually_async("the upgrade", LIMIT, async || is_upgraded(&server)).await;
+    eventually_async("the upgrade", LIMIT, || is_upgraded(&server)).await;
 }
 
 #[tokio::test]
@@ -365,7 +365,7 @@ async fn running_client_of_another_role_refuses_a_restored_revision_2() {
     let app = builder(&install(&server, POSTGRES_SCHEMA)).connect().await.unwrap();
     let grants: String = documented_grants().collect();
     server.sql(&format!("DROP SCHEMA quorumlock CASCADE; {REVISION_2} {grants}"));
-    eventually_async("the refusal", LIMIT, async || {
+    eventually_async("the refusal", LIMIT, || {
         app.nodes()[0].state.to_string().contains("outdated")
     })
     .await;

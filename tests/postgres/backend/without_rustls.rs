@@ -25,5 +25,5 @@ async fn no_login_is_attempted_on_a_server_that_offers_tls() {
     assert!(!has_logged_in());
 
     builder(&format!("{url}?sslmode=disable")).connect().await.unwrap();
-    eventually_async("the login in the log", LIMIT, async || has_logged_in()).await;
+    eventually_async("the login in the log", LIMIT, has_logged_in).await;
 }

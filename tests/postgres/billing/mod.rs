@@ -47,7 +47,7 @@ async fn most_invoices(bill: impl AsyncFn(&Client, SystemTime) -> Result<(), Err
     };
     tokio::select! {
         result = crashing.schedule("billing", schedule(), never_returns) => panic!("{result:?}"),
-        () = eventually_async("the first run", LIMIT,async || runs.borrow().len() == 1) => {}
+        () = eventually_async("the first run", LIMIT,|| runs.borrow().len() == 1) => {}
     }
 
     let operator = replica().await;
@@ -61,7 +61,7 @@ async fn most_invoices(bill: impl AsyncFn(&Client, SystemTime) -> Result<(), Err
         Ok::<_, Error>(())
     };
     let has_other_time = || runs.borrow().first() != runs.borrow().last();
-    let stop = eventually_async("a run with another time", LIMIT, async || has_other_time());
+    let stop = eventually_async("a run with another time", LIMIT, has_other_time);
     timeout(2 * LIMIT, operator.schedule_until("billing", schedule(), stop, job))
         .await
         .unwrap()

@@ -1,6 +1,7 @@
 //! Starts replicas of the example and their servers, and sends them HTTP requests.
 
 use std::{
+    cell::Cell,
     env, io,
     process::{Child, Stdio},
     time::Duration,
@@ -17,7 +18,7 @@ use tokio_postgres::Client;
 use crate::support::{
     Proxy,
     client::start_fleet,
-    futures::eventually_async,
+    futures::{eventually_async, eventually_resolves},
     postgres::{Postgres, url_of},
     process::{free_port, mortal_command, server_binary, spawn},
     timing::MINUTE,
@@ -48,10 +49,8 @@ impl Process {
     }
 
     pub(super) async fn assert_clean_exit(&mut self) {
-        eventually_async("the process to exit", MINUTE, async || {
-            self.0.try_wait().unwrap().is_some()
-        })
-        .await;
+        eventually_async("the process to exit", MINUTE, || self.0.try_wait().unwrap().is_some())
+            .await;
         assert!(self.0.wait().unwrap().success());
     }
 }
@@ -130,18 +129,18 @@ impl Deployment {
 
     /// Waits until a query returns a row, and returns its first value.
     pub(super) async fn wait_for(&self, sql: &str) -> i64 {
-        let mut values = Vec::new();
-        eventually_async(sql, MINUTE, async || {
-            values = self.column(sql).await;
-            !values.is_empty()
+        let first = Cell::new(None);
+        eventually_resolves(sql, MINUTE, async || {
+            first.set(self.column(sql).await.first().copied());
+            first.get().is_some()
         })
         .await;
-        values[0]
+        first.get().unwrap()
     }
 }
 
 pub(super) async fn until_ready(port: u16) {
-    eventually_async("readiness", MINUTE, async || {
+    eventually_resolves("readiness", MINUTE, async || {
         status(port, "GET /ready", "").await == Some(200)
     })
     .await;

@@ -5,7 +5,7 @@ use super::{
     harness::{Deployment, send, status, until_ready},
     transfer,
 };
-use crate::support::{futures::eventually_async, process::free_port, timing::MINUTE};
+use crate::support::{futures::eventually_resolves, process::free_port, timing::MINUTE};
 
 /// Blocks each of the service's three steps while the gate is closed.
 const GATES: &str = "
@@ -37,8 +37,10 @@ async fn other_replica_takes_over_every_step_whose_reply_is_lost() {
 
     let _second = deployment.start_replica(second);
     let body = transfer(2, 1, 2, 70);
-    eventually_async("a transfer", MINUTE, async || status(second, POST, &body).await == Some(200))
-        .await;
+    eventually_resolves("a transfer", MINUTE, async || {
+        status(second, POST, &body).await == Some(200)
+    })
+    .await;
     deployment.wait_for(OUTBOX_IS_EMPTY).await;
     deployment.wait_for("SELECT total FROM audits").await;
 }

@@ -14,7 +14,7 @@ use rustix::process::Signal;
 use tokio::{io::AsyncWriteExt, time::sleep};
 
 use self::harness::{Deployment, POLL, receive, send, status, until_ready};
-use crate::support::{futures::eventually_async, process::free_port, timing::MINUTE};
+use crate::support::{futures::eventually_resolves, process::free_port, timing::MINUTE};
 
 const POST: &str = "POST /transfers";
 const BALANCES: &str = "SELECT balance FROM accounts ORDER BY id";
@@ -68,7 +68,7 @@ impl Load {
         for port in ports {
             let count =
                 || self.acknowledged.borrow()[start..].iter().filter(|(by, _)| *by == port).count();
-            eventually_async("successful transfers", MINUTE, async || count() >= 10).await;
+            eventually_resolves("successful transfers", MINUTE, async || count() >= 10).await;
         }
     }
 }
@@ -136,7 +136,7 @@ async fn service_starts_before_redis_and_applies_only_valid_transfers() {
     let deployment = Deployment::new().await;
     let port = free_port();
     let _replica = deployment.start_replica(port);
-    eventually_async("a failing probe", MINUTE, async || {
+    eventually_resolves("a failing probe", MINUTE, async || {
         status(port, "GET /ready", "").await == Some(503)
     })
     .await;
@@ -167,7 +167,7 @@ async fn service_starts_before_redis_and_applies_only_valid_transfers() {
 
     // An outage of the lock servers does not take the replica out of the load balancer.
     drop(redis);
-    eventually_async("the outage to be noticed", MINUTE, async || {
+    eventually_resolves("the outage to be noticed", MINUTE, async || {
         let metrics = receive(&mut send(port, "GET /metrics", "").await.unwrap()).await;
         metrics.contains(r#"state="unreachable"} 1"#)
     })
@@ -194,7 +194,7 @@ async fn shutdown_finishes_a_transfer_even_if_its_client_has_disconnected() {
             assert_eq!(receive(&mut client).await, "", "the handler is dropped");
         }
         replica.signal(Signal::TERM);
-        eventually_async("the listener to close", MINUTE, async || {
+        eventually_resolves("the listener to close", MINUTE, async || {
             send(port, "GET /ready", "").await.is_err()
         })
         .await;

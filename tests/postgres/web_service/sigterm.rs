@@ -11,7 +11,7 @@ use super::{
     transfer,
 };
 use crate::support::{
-    futures::eventually_async,
+    futures::eventually_resolves,
     process::free_port,
     timing::{MINUTE, MS},
 };
@@ -46,7 +46,7 @@ async fn every_step_ends(deployment: &Deployment) {
             let id = next_id.replace(next_id.get() + 1);
             clients.push(send(port, POST, &transfer(id, 1, 2, 1)).await.unwrap());
         }
-        eventually_async("a step to begin", MINUTE, async || {
+        eventually_resolves("a step to begin", MINUTE, async || {
             deployment.column(BEGUN).await > before
         })
         .await;

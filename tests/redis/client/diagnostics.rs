@@ -159,7 +159,7 @@ async fn unavailable_quorum_logs_one_warning() {
     for times in 1..=2 {
         fleet[0].kill();
         fleet[1].kill();
-        eventually_async("the outage", LIMIT, async || !locker.is_ready()).await;
+        eventually_async("the outage", LIMIT, || !locker.is_ready()).await;
         let wait = LockOptions::new().wait_timeout(Duration::from_millis(1_500));
         let waiter = locker.with_options(wait);
         let waiting = ["a", "b", "c"].map(|name| waiter.acquire(name));

@@ -102,7 +102,7 @@ async fn balancing_reads_no_ttls() {
     let one_round = async {
         terms.wait_for(|terms| *terms == 100).await.unwrap();
         let (reads, ttl_reads) = (fleet[0].calls("mget"), fleet[0].calls("pttl"));
-        eventually_async("a round", LIMIT, async || fleet[0].calls("mget") > reads).await;
+        eventually_async("a round", LIMIT, || fleet[0].calls("mget") > reads).await;
         fleet[0].calls("pttl") - ttl_reads
     };
     tokio::select! {

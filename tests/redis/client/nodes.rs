@@ -38,7 +38,7 @@ async fn shows_replicas(locker: &Locker, fleet: &Fleet, expected: [u32; 3]) {
         fleet.iter().for_each(|server| ok(&server.command(&["SCRIPT", "FLUSH"])));
         drop(locker.try_acquire("r").await);
     }
-    eventually_async("all nodes to vote", LIMIT, async || all_vote(locker)).await;
+    eventually_async("all nodes to vote", LIMIT, || all_vote(locker)).await;
 }
 
 // Use one thread so that the thread-local subscriber captures everything.
@@ -48,7 +48,7 @@ async fn attached_replicas_are_reported_with_one_warning() {
     let _log = warnings.capture_warnings();
     let (fleet, replica) = (Fleet::start(3), Server::start());
     let locker = builder().nodes(fleet.urls()).connect().await.unwrap();
-    eventually_async("all nodes to vote", LIMIT, async || all_vote(&locker)).await;
+    eventually_async("all nodes to vote", LIMIT, || all_vote(&locker)).await;
     shows_replicas(&locker, &fleet, [0, 0, 0]).await;
     let mut events = locker.node_events();
     let port = fleet[1].port().to_string();

@@ -115,5 +115,5 @@ async fn short_timeout_does_not_replace_the_connection() {
         assert!(claim(&redis).await.unwrap_err().contains("timed out"));
     }
     resume();
-    eventually_async("all calls", LIMIT, async || server.calls("evalsha") == before + 5).await;
+    eventually_async("all calls", LIMIT, || server.calls("evalsha") == before + 5).await;
 }

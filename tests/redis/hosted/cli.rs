@@ -2,9 +2,7 @@
 //!
 //! The URLs have no user name, so a URL that is split at the wrong comma names no host.
 
-use std::{fs, process::Output};
-
-use tempfile::NamedTempFile;
+use std::process::Output;
 
 use crate::{
     hosted::{

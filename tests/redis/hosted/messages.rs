@@ -131,7 +131,7 @@ async fn check(url: &str, cause: &Cause, inject: impl FnOnce()) -> Result<(), St
     inject();
     let is_named = |text: &str| cause.names.iter().any(|name| text.contains(name));
     let is_noticed = || is_named(&locker.nodes()[0].state.to_string());
-    eventually_async("the node's state to name the cause", LIMIT * 2, async || is_noticed()).await;
+    eventually_async("the node's state to name the cause", LIMIT * 2, is_noticed).await;
 
     let commands = SUBCOMMANDS.map(|(arguments, must_fail)| {
         let url = url.to_owned();

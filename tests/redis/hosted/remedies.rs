@@ -101,7 +101,7 @@ async fn unreachable_announced_address_is_named() {
 
         let locker = Locker::builder().urls(&sentinels.url()).connect_lazy().unwrap();
         let state = || locker.nodes()[0].state.to_string();
-        eventually_async("the cause", LIMIT, async || state().contains(&announced)).await;
+        eventually_async("the cause", LIMIT, || state().contains(&announced)).await;
         assert_eq!(locker.diagnose().await[0].master, Some(format!("127.0.0.1:{port}")));
 
         let redis = FenceConnection::new(&sentinels.url()).unwrap();
@@ -124,8 +124,7 @@ async fn unreachable_master_of_a_cluster_is_not_blamed_on_the_seed() {
     ]);
     master.ok(&["CONFIG", "SET", "cluster-announce-port", &port]);
     let nodes = || format!("{:?}", seed.command(&["CLUSTER", "NODES"]));
-    eventually_async("the announcement", LIMIT, async || nodes().contains(&format!(":{port}@")))
-        .await;
+    eventually_async("the announcement", LIMIT, || nodes().contains(&format!(":{port}@"))).await;
 
     let observer =
         Locker::builder().urls(&cluster.url_of(1)).inspect_only().connect_lazy().unwrap();

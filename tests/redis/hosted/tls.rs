@@ -23,7 +23,7 @@ use crate::{
 };
 
 mod guide {
-    include!("../redis/fenced/guide.rs");
+    include!("../fenced/guide.rs");
 
     pub(super) async fn withdraw_ten(
         locker: &Locker,

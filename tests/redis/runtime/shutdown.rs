@@ -35,9 +35,8 @@ async fn shutdown_that_is_polled_once_closes_the_sentinel_connections() {
     assert_ne!(sentinels.connections(), 0);
 
     assert!(give_up_after(1, locker.shutdown()).await.is_none());
-    eventually_async("the connections to close", LIMIT, async || sentinels.connections() == 0)
-        .await;
-    eventually_async("the tasks to end", LIMIT, async || has_no_tasks()).await;
+    eventually_async("the connections to close", LIMIT, || sentinels.connections() == 0).await;
+    eventually_async("the tasks to end", LIMIT, has_no_tasks).await;
 }
 
 /// Counts the periodic refreshes, which name no server.
@@ -81,16 +80,16 @@ async fn closed_connections_stop_refreshing_credentials() {
         let mut config = Config::from_url(&server.url()).unwrap();
         config.credential_provider = Some(Arc::<Provider>::clone(&provider));
         let locker = builder().single_fred_config(config).connect().await.unwrap();
-        eventually_async("a refresh", LIMIT, async || provider.refreshes.load(SeqCst) > 0).await;
+        eventually_async("a refresh", LIMIT, || provider.refreshes.load(SeqCst) > 0).await;
 
         // The client abandons the first connection, and closes the second.
         server.freeze();
         locker.try_acquire("r").await.unwrap_err();
         let is_abandoned = || locker.nodes()[0].state.to_string().contains("stopped responding");
-        eventually_async("the connection to be abandoned", LIMIT, async || is_abandoned()).await;
+        eventually_async("the connection to be abandoned", LIMIT, is_abandoned).await;
         server.thaw();
         locker.acquire("r").await.unwrap().release().await.unwrap();
         locker.shutdown().await;
-        eventually_async("the tasks to end", LIMIT, async || has_no_tasks()).await;
+        eventually_async("the tasks to end", LIMIT, has_no_tasks).await;
     }
 }

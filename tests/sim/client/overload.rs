@@ -8,13 +8,16 @@ use futures::{
     stream::FuturesUnordered,
 };
 use quorumlock::{
-    AcquireError, FencedGuard, Locker, RunError, Schedule,
+    AcquireError, FencedGuard, Locker, NodeState, RunError, Schedule,
     sim::{LinkFaults, SimCluster},
 };
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    fixture::{connect, new_cluster, process, seeded_cluster, set_round_trip, succeed, timed},
+    fixture::{
+        connect, impatient, new_cluster, process, process_with, seeded_cluster, set_round_trip,
+        succeed, timed, until,
+    },
     logs::Logs,
     support::{
         load::{Call, Load, Outcomes},
@@ -151,6 +154,24 @@ async fn client_is_unready_one_node_timeout_after_prompt_replies_stop() {
     (0..3).for_each(|node| cluster.freeze(node));
     sleep(MS(210)).await;
     assert!(!locker.is_ready());
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_client_is_unready_soon_after_its_late_replies_stop() {
+    let cluster = new_cluster(1);
+    let (client, locker) = process_with(&cluster, impatient()).await;
+    let mut load = Load::new(vec![locker.clone()], Call::TryAcquire, HOUR).await;
+    client.set_link(0, LinkFaults::latency(130, 130));
+
+    let is_slow = || locker.is_ready() && locker.nodes()[0].state == NodeState::Unresponsive;
+    tokio::select! {
+        _ = load.offer(50, 10) => panic!("the node never counted as slow"),
+        _ = until("late replies", is_slow) => {}
+    }
+    client.set_link(0, LinkFaults::partitioned());
+    // The connection is only replaced after 2 s.
+    let took = until("the end of readiness", || !locker.is_ready()).await;
+    assert!(took < SECS(1), "{took:?}");
 }
 
 /// Returns the percentage of the capacity that callers with a timeout of 1 s get at `factor` times that.

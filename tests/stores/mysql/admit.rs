@@ -27,7 +27,7 @@ async fn long_quarantine_ends_once_short_locks_have_expired() {
     // A failover loses the lock.
     server.sql("UPDATE quorumlock_state SET server = ''; DELETE FROM quorumlock_entries WHERE name < x'ff'");
     // A client restores the TTL that it has seen recorded, once per quarantine.
-    eventually_async("the holder's probe", LIMIT, async || !holder.is_ready()).await;
+    eventually_async("the holder's probe", LIMIT, || !holder.is_ready()).await;
 
     admit(&server).await.unwrap();
     assert!(lost.is_lost(), "two holders");
@@ -93,7 +93,7 @@ fn recorded_ttl(server: &MySql) -> Duration {
 async fn client_with_a_long_ttl_cannot_make_admit_lengthen_the_quarantine() {
     let server = used(MySql::start());
     let client_reconnects = async || {
-        eventually_async("the lower TTL", LIMIT, async || recorded_ttl(&server) < HOUR).await;
+        eventually_async("the lower TTL", LIMIT, || recorded_ttl(&server) < HOUR).await;
         probe(&server, HOUR).await
     };
 

@@ -207,7 +207,7 @@ async fn cancelled_call_does_not_interrupt_its_batch() {
     assert!(renew(&store, 2).now_or_never().is_none());
     tokio::select! {
         result = first => panic!("the batch has not paused: {result:?}"),
-        () = eventually_async("the batch", LIMIT,async || proxy.held_bytes() > 0) => {}
+        () = eventually_async("the batch", LIMIT,|| proxy.held_bytes() > 0) => {}
     }
 
     proxy.pass();

@@ -129,7 +129,7 @@ async fn dropped_tables_are_recreated_with_a_quarantine() {
     let _lost = locker.acquire("x").await.unwrap();
     server.sql("DROP TABLE quorumlock_entries, quorumlock_state");
     let is_quarantined = || matches!(locker.nodes()[0].state, NodeState::Quarantined { .. });
-    eventually_async("a quarantine", 2 * LIMIT, async || is_quarantined()).await;
+    eventually_async("a quarantine", 2 * LIMIT, is_quarantined).await;
 }
 
 #[tokio::test]
@@ -147,7 +147,7 @@ async fn backup_lock_is_explained_and_piles_up_no_connections() {
             "{error}"
         );
     }
-    eventually_async("the status", LIMIT, async || !locker.is_ready()).await;
+    eventually_async("the status", LIMIT, || !locker.is_ready()).await;
     backup.close().await.unwrap();
     locker.acquire("x").await.unwrap().release().await.unwrap();
     locker.shutdown().await;
@@ -196,8 +196,7 @@ async fn holder_survives_connections_that_stop_answering() {
     proxy.stall_existing();
     tokio::time::sleep(SECS(11)).await;
     guards.release().await.unwrap();
-    eventually_async("the status", LIMIT, async || locker.nodes()[0].state == NodeState::Voting)
-        .await;
+    eventually_async("the status", LIMIT, || locker.nodes()[0].state == NodeState::Voting).await;
 }
 
 #[tokio::test]
@@ -213,7 +212,7 @@ async fn restore_is_left_alone_and_starts_a_quarantine() {
 
     server.sql("DROP TABLE quorumlock_entries, quorumlock_state");
     locker.try_acquire("z").await.unwrap_err();
-    eventually_async("the status", LIMIT, async || {
+    eventually_async("the status", LIMIT, || {
         locker.nodes()[0].state.to_string().contains("restore")
     })
     .await;
@@ -298,7 +297,7 @@ async fn application_never_gets_the_settings_of_a_call() {
     let waits = "SELECT 1 FROM information_schema.processlist WHERE state LIKE '%metadata lock'";
     tokio::select! {
         () = async { while store.get("x").await.is_err() {} } => panic!("the table is not locked"),
-        () = eventually_async("a blocked call", LIMIT,async || !server.sql(waits).is_empty()) => {}
+        () = eventually_async("a blocked call", LIMIT,|| !server.sql(waits).is_empty()) => {}
     }
     blocker.execute("UNLOCK TABLES").await.unwrap();
     assert_eq!(settings().await, expected);

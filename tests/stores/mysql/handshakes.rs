@@ -37,10 +37,8 @@ async fn stall_leaves_no_abandoned_handshake_and_no_connection() {
 
     store.get("a").await.unwrap();
     // The store's idle connection, that of its latest handshake, and that of the query.
-    eventually_async("the late handshakes", LIMIT, async || {
-        status(&server, "Threads_connected") <= 3
-    })
-    .await;
+    eventually_async("the late handshakes", LIMIT, || status(&server, "Threads_connected") <= 3)
+        .await;
     assert_eq!(status(&server, "Aborted_connects"), 0);
     assert!(status(&server, "Connections") > connections_before + 4);
 }

@@ -62,7 +62,7 @@ async fn documented_mysql_pool_survives_a_cancelled_begin() {
         let pool = connect(&format!("mysql://root@{}/app", proxy.addr())).await.unwrap();
         let has_begun = give_up_after(polls, pool.begin()).await.is_some();
         let has_returned = || pool.num_idle() == usize::try_from(pool.size()).unwrap();
-        eventually_async("the connection's return", LIMIT, async || has_returned()).await;
+        eventually_async("the connection's return", LIMIT, has_returned).await;
 
         pool.execute("INSERT INTO writes VALUES (1)").await.unwrap();
         assert_eq!(server.sql("SELECT count(*) FROM writes"), polls.to_string());
@@ -117,7 +117,7 @@ async fn mysql_begin_warns_while_blocked_and_then_sees_the_commit() {
     let mut paused = mysql::begin(&pool, "a", TOKEN).await.unwrap();
 
     let (successor, ()) = tokio::join!(mysql::begin(&pool, "a", FencingToken::new(2)), async {
-        eventually_async("the warning", LIMIT, async || !logs.messages().is_empty()).await;
+        eventually_async("the warning", LIMIT, || !logs.messages().is_empty()).await;
         paused.execute("INSERT INTO writes VALUES (1)").await.unwrap();
         paused.commit().await.unwrap();
     });

@@ -59,7 +59,7 @@ pub async fn a_key_of_another_type_is_neither_granted_nor_touched(world: &impl W
 pub async fn an_expired_key_is_free(world: &impl World) {
     let (link, owner) = (connect(world).await, OwnerId::random());
     send(&link, acquire(owner, SHORT)).await.expect("granted");
-    eventually_async("the expiry", SOON, async || world.pttl(KEY) == -2).await;
+    eventually_async("the expiry", SOON, || world.pttl(KEY) == -2).await;
     assert_eq!(send(&link, extend(owner, LONG)).await, Ok(Answer::Missing));
     assert_eq!(send(&link, acquire(OwnerId::random(), LONG)).await, Ok(Answer::Done));
     assert_taken_for_at_most(&send(&link, release(owner)).await, LONG);

@@ -127,10 +127,10 @@ pub async fn a_closed_link_leaves_no_client(world: &impl World) {
     let link = connect(world).await;
     assert_eq!(world.clients(), [client_id(&link)]);
     link.link.close().await;
-    eventually_async("the client's end", SOON, async || world.clients().is_empty()).await;
+    eventually_async("the client's end", SOON, || world.clients().is_empty()).await;
 }
 
 pub async fn a_dropped_link_leaves_no_client(world: &impl World) {
     drop(connect(world).await);
-    eventually_async("the client's end", SOON, async || world.clients().is_empty()).await;
+    eventually_async("the client's end", SOON, || world.clients().is_empty()).await;
 }

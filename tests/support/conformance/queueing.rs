@@ -161,7 +161,7 @@ pub async fn disconnected_waiter_is_skipped(world: &impl World) {
     assert!(waits(&gone, wait(first, 1)).await);
     assert!(waits(&link, wait(second, 1)).await);
     drop(gone);
-    eventually_async("the end of the connection", SOON, async || world.clients().len() == 1).await;
+    eventually_async("the end of the connection", SOON, || world.clients().len() == 1).await;
     assert_eq!(send(&link, release(holder)).await, done());
     assert_eq!(next_hand_off(&mut link).await.owner, second);
     assert_holds(world, second);

@@ -116,7 +116,7 @@ pub async fn reader_expires_alone(world: &impl World) {
     let [live, crashed] = owners();
     assert!(succeeds(&link, read(live, LONG)).await && succeeds(&link, read(crashed, SHORT)).await);
     let expired_at = world.pttl(KEY) - 2 * i64::try_from(ms(SHORT)).unwrap();
-    eventually_async("the expiry", SOON, async || world.pttl(KEY) < expired_at).await;
+    eventually_async("the expiry", SOON, || world.pttl(KEY) < expired_at).await;
 
     assert_eq!(send(&link, renew(crashed)).await, Ok(Answer::Missing));
     assert!(succeeds(&link, renew(live)).await);
@@ -177,7 +177,7 @@ pub async fn disconnected_reader_is_not_admitted(world: &impl World) {
     assert!(succeeds(&link, read(holder, LONG)).await && waits(&link, wait(writer, 1)).await);
     assert!(waits(&gone, wait_to_read(reader, 1)).await);
     drop(gone);
-    eventually_async("the disconnection", SOON, async || world.clients().len() == 1).await;
+    eventually_async("the disconnection", SOON, || world.clients().len() == 1).await;
 
     assert!(!succeeds(&link, release(writer)).await);
     assert_readers(world, &[holder]);

@@ -20,7 +20,7 @@ pub fn builder() -> LockerBuilder {
 /// Connects, and waits until all nodes vote instead of only a quorum.
 pub async fn connect_all(builder: LockerBuilder) -> Locker {
     let locker = builder.connect().await.expect("a quorum");
-    eventually_async("all nodes to vote", LIMIT, async || all_vote(&locker)).await;
+    eventually_async("all nodes to vote", LIMIT, || all_vote(&locker)).await;
     locker
 }
 

@@ -61,7 +61,7 @@ async fn node_rejecting_writes_leaks_no_scripts_and_recovers() {
     fleet[1].command(&["CONFIG", "SET", "maxmemory", "1"]);
     let scripts = || fleet[1].info("memory")["number_of_cached_scripts"].parse::<u64>().unwrap();
     let refuses = || clients.iter().all(|client| node(client, 1).state.to_string().contains("OOM"));
-    eventually_async("the refusal to be reported", LIMIT, async || refuses()).await;
+    eventually_async("the refusal to be reported", LIMIT, refuses).await;
     let before = scripts();
     for _ in 0..30 {
         clients[0].acquire("r").await.unwrap().release().await.unwrap();
@@ -69,7 +69,7 @@ async fn node_rejecting_writes_leaks_no_scripts_and_recovers() {
     }
     assert!(scripts() <= before + 2, "{} after {before}", scripts());
     ok(&fleet[1].command(&["CONFIG", "SET", "maxmemory", "0"]));
-    eventually_async("its vote", LIMIT + ttl, async || clients.iter().all(all_vote)).await;
+    eventually_async("its vote", LIMIT + ttl, || clients.iter().all(all_vote)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -105,7 +105,7 @@ async fn a_connection_that_was_closed_is_opened_again_within_the_call() {
                 && is_idle(&locker)
                 && fleet.iter().all(|server| server.clients() == 1)
         };
-        eventually_async("all nodes to reconnect", LIMIT, async || is_settled()).await;
+        eventually_async("all nodes to reconnect", LIMIT, is_settled).await;
         for server in &fleet {
             assert_eq!(server.command(&["CLIENT", "KILL", "TYPE", "pubsub"]).into_int(), 1);
         }
@@ -131,8 +131,7 @@ async fn connected_client_promptly_marks_a_restarted_node_with_its_max_ttl() {
     fleet[1].kill();
     let time_to_next_attempt = async || {
         let (started, before) = (Instant::now(), proxy.connections());
-        eventually_async("a connection attempt", LIMIT, async || proxy.connections() > before)
-            .await;
+        eventually_async("a connection attempt", LIMIT, || proxy.connections() > before).await;
         started.elapsed()
     };
     // Let the reconnect backoff reach its cap.
@@ -148,7 +147,7 @@ async fn connected_client_promptly_marks_a_restarted_node_with_its_max_ttl() {
 
     fleet[1].restart();
     proxy.pass();
-    eventually_async("its marker", LIMIT, async || fleet[1].exists("quorumlock:marker")).await;
+    eventually_async("its marker", LIMIT, || fleet[1].exists("quorumlock:marker")).await;
     let marker = fleet[1].get("quorumlock:marker").expect("a marker");
     assert!(marker.contains("max_ttl_ms: 60000"), "{marker}: {locker:?}");
 }

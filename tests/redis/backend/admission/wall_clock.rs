@@ -42,18 +42,18 @@ async fn set_clock(server: &Server, ms: i64) {
     server.jump(ms);
     // One hour in either direction, with a minute of tolerance.
     let is_told = || uptime(server).abs_diff(before) > 3_540;
-    eventually_async("an uptime that is wrong by an hour", LIMIT, async || is_told()).await;
+    eventually_async("an uptime that is wrong by an hour", LIMIT, is_told).await;
 }
 
 /// Restarts a node empty and moves its clock during the quarantine.
 async fn one_restarts(jump: i64) {
     let fleet = Fleet::with_clocks(3);
     let locker = builder().new_fleet().nodes(fleet.urls()).connect().await.unwrap();
-    eventually_async("all nodes to vote", LIMIT, async || all_vote(&locker)).await;
+    eventually_async("all nodes to vote", LIMIT, || all_vote(&locker)).await;
     fleet[1].kill();
     let down = Instant::now();
     fleet[1].restart();
-    eventually_async("its wait", LIMIT, async || until(&locker, 1).is_some()).await;
+    eventually_async("its wait", LIMIT, || until(&locker, 1).is_some()).await;
     let before = until(&locker, 1).expect("it waits");
     set_clock(&fleet[1], jump).await;
     sleep(SHORT_DELAY).await;

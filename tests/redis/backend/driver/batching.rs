@@ -9,7 +9,7 @@ use proptest::{
 };
 use quorumlock::{
     AcquireError, Answer, NodeFailure, NodeState, OwnerId,
-    internal::{Key, Operation, Outcome, RedisNode},
+    internal::{Operation, Outcome, RedisNode},
 };
 use tokio::{runtime::Builder, time::sleep};
 
@@ -242,7 +242,7 @@ async fn concurrent_requests_are_batched_and_get_their_own_replies() {
         .await;
     assert!(sent() - before <= 3 * 10, "{} commands for the releases", sent() - before);
     let is_released = || fleet.iter().all(|server| !server.exists("quorumlock:lock:r1"));
-    eventually_async("the release on all nodes", HALF_TTL, async || is_released()).await;
+    eventually_async("the release on all nodes", HALF_TTL, is_released).await;
 }
 
 #[tokio::test]
@@ -291,7 +291,7 @@ async fn denied_key_does_not_fail_the_rest_of_the_batch() {
         }
     }
     // A denied request cannot have set a key, so no pending release may block the node.
-    eventually_async("pending releases to finish", HALF_TTL, async || {
+    eventually_async("pending releases to finish", HALF_TTL, || {
         locker.nodes().iter().all(|node| node.owed_releases == 0)
     })
     .await;

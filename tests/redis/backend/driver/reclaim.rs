@@ -31,10 +31,10 @@ async fn holders_keep_their_locks_through_restarts_and_flushes() {
     for lose in [Server::restart, |server: &Server| server.ok(&["FLUSHALL"]), Server::restart] {
         lose(&server);
         let are_back = || names.iter().all(|name| server.exists(&key(name)));
-        eventually_async("the keys", LIMIT, async || are_back()).await;
+        eventually_async("the keys", LIMIT, are_back).await;
         assert!(other.try_acquire("new").await.is_err(), "new locks wait for the quarantine");
     }
-    eventually_async("the admission", LIMIT, async || all_vote(&other)).await;
+    eventually_async("the admission", LIMIT, || all_vote(&other)).await;
     assert!(other.try_acquire("lock0").await.unwrap_err().is_contended());
     let token = guards[0].token();
     for guard in guards {
@@ -55,8 +55,7 @@ async fn holder_keeps_its_lock_through_the_restart_of_a_full_server() {
         let run_id = server.info("server")["run_id"].clone();
         let is_marked =
             || server.get("quorumlock:marker").is_some_and(|text| text.contains(&run_id));
-        eventually_async("the marker", LIMIT, async || is_marked() && server.exists(&key("x")))
-            .await;
+        eventually_async("the marker", LIMIT, || is_marked() && server.exists(&key("x"))).await;
         guard.extend(Duration::from_secs(10)).await.unwrap();
         guard.release().await.unwrap();
     }

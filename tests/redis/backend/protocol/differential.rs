@@ -210,8 +210,7 @@ impl<W: World> Side<W> {
                 }
                 Step::Lapse(key) => {
                     world.set(key, "another", Some(Duration::from_millis(1)));
-                    eventually_async("the end of the ttl", LIMIT, async || world.pttl(key) == -2)
-                        .await;
+                    eventually_async("the end of the ttl", LIMIT, || world.pttl(key) == -2).await;
                 }
                 Step::Delete(key) => world.delete(key),
                 Step::FlushScripts => world.flush_scripts(),

@@ -58,7 +58,7 @@ async fn restarted_node_is_quarantined_for_its_max_ttl() {
         // `connect` may return before the last node has been inspected.
         let is_quarantined =
             || matches!(node(&locker, index).state, NodeState::Quarantined { until: Some(_), .. });
-        eventually_async("the quarantine", LIMIT, async || is_quarantined()).await;
+        eventually_async("the quarantine", LIMIT, is_quarantined).await;
         let NodeState::Quarantined { until: Some(until), .. } = node(&locker, index).state else {
             panic!("{:?}", locker.nodes());
         };

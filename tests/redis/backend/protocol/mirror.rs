@@ -32,7 +32,7 @@ fn builder(url: impl AsRef<str>) -> LockerBuilder {
 async fn squeeze(server: &Server) {
     server.ok(&["CONFIG", "SET", "maxmemory", "1"]);
     let is_done = || server.info("keyspace")["db0"].contains("expires=0");
-    eventually_async("the eviction", LIMIT, async || is_done()).await;
+    eventually_async("the eviction", LIMIT, is_done).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -66,7 +66,7 @@ async fn refused_writes_are_reported_before_the_first_use() {
     server.ok(&["CONFIG", "SET", "maxmemory", "1"]);
     let locker = builder(server.url()).connect_lazy().unwrap();
     let is_reported = || matches!(locker.nodes()[0].state, NodeState::Unwritable { .. });
-    eventually_async("the refusal", LIMIT, async || is_reported()).await;
+    eventually_async("the refusal", LIMIT, is_reported).await;
     server.ok(&["CONFIG", "SET", "maxmemory", "100mb"]);
     locker.acquire("x").await.unwrap().release().await.unwrap();
 }
@@ -100,7 +100,7 @@ async fn client_that_cannot_mirror_is_diagnosed_and_loses_an_evicted_lock() {
     squeeze(&server).await;
     server.ok(&["CONFIG", "SET", "maxmemory", "100mb"]);
     assert!(!server.exists(&key("a")));
-    eventually_async("the quarantine", LIMIT, async || marker().contains("waiting")).await;
+    eventually_async("the quarantine", LIMIT, || marker().contains("waiting")).await;
     assert!(extended.extend(LIMIT / 2).await.unwrap_err().is_lost());
     assert!(released.release().await.unwrap_err().is_lost());
     held.release().await.unwrap();

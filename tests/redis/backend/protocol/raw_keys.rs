@@ -79,7 +79,7 @@ async fn different_binary_values_are_different_owners() {
             byte,
         ]);
     };
-    eventually_async("all nodes", LONG, async || crate::support::checks::all_vote(&locker)).await;
+    eventually_async("all nodes", LONG, || crate::support::checks::all_vote(&locker)).await;
     set(0, "254");
     set(1, "255");
     assert_eq!(locker.holder("r").await, Ok(None));
@@ -94,7 +94,7 @@ async fn raw_release_does_not_hand_off_to_a_prefixed_waiter() {
         (raw(&server.url()).await, builder(&server.url()).connect().await.unwrap());
     let _held = prefixed.acquire("r").await.unwrap();
     tokio::spawn(async move { prefixed.acquire("r").await });
-    eventually_async("the waiter", LONG, async || server.exists("quorumlock:wait:r")).await;
+    eventually_async("the waiter", LONG, || server.exists("quorumlock:wait:r")).await;
     // Concurrent releases use the batch script.
     for names in [&["r"][..], &["a", "b", "c", "r", "s"]].repeat(20) {
         let guards = join_all(names.iter().map(|name| raw.try_acquire(name))).await;

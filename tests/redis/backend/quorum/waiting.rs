@@ -51,7 +51,7 @@ async fn hold(locker: &Locker) -> LockGuard {
 async fn hold_on_all(locker: &Locker, fleet: &Fleet) -> LockGuard {
     let guard = hold(locker).await;
     let is_everywhere = || fleet.iter().all(|server| server.exists(&key("r")));
-    eventually_async("the lock on all nodes", HALF_TTL, async || is_everywhere()).await;
+    eventually_async("the lock on all nodes", HALF_TTL, is_everywhere).await;
     guard
 }
 
@@ -91,10 +91,8 @@ fn queue_of(server: &Server) -> i64 {
 /// Waits until each node has `count` queued waiters.
 async fn all_wait(fleet: &Fleet, count: i64) {
     let what = format!("{count} in each queue");
-    eventually_async(&what, HALF_TTL, async || {
-        fleet.iter().all(|server| queue_of(server) == count)
-    })
-    .await;
+    eventually_async(&what, HALF_TTL, || fleet.iter().all(|server| queue_of(server) == count))
+        .await;
 }
 
 /// Counts the client connections on each node.
@@ -125,9 +123,9 @@ async fn disconnected_waiter_rejoins_the_queue() {
     for server in &fleet {
         server.command(&["CLIENT", "KILL", "TYPE", "pubsub"]).into_int();
     }
-    eventually_async("new connections", HALF_TTL, async || connections(&fleet) == [2; 3]).await;
+    eventually_async("new connections", HALF_TTL, || connections(&fleet) == [2; 3]).await;
     // The holder was also disconnected, but keeps its lock. It hands off only on nodes that vote.
-    eventually_async("all votes", HALF_TTL, async || all_vote(&holder) && all_vote(&waiter)).await;
+    eventually_async("all votes", HALF_TTL, || all_vote(&holder) && all_vote(&waiter)).await;
     sleep(Duration::from_millis(250)).await;
     let guard = hand_over(held, waiting).await;
     guard.release().await.unwrap();
@@ -176,7 +174,7 @@ async fn cancelled_waiter_does_not_block_the_queue() {
     assert!(released.elapsed() < PROMPTLY, "{:?}", released.elapsed());
     assert_eq!(*acquired.lock().unwrap(), [1, 3, 4]);
     let clean = || is_idle(&waiter) && no_keys(&fleet);
-    eventually_async("nothing to be left", HALF_TTL, async || clean()).await;
+    eventually_async("nothing to be left", HALF_TTL, clean).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -219,7 +217,7 @@ async fn acquires_within(limit: Duration, fleet: &Fleet, changes: &[&str]) {
     assert!(took < limit, "{took:?}"); // by notification or polling
     guard.release().await.unwrap();
     let clean = || is_idle(&waiter) && no_keys(fleet);
-    eventually_async("nothing to be left", HALF_TTL, async || clean()).await;
+    eventually_async("nothing to be left", HALF_TTL, clean).await;
 }
 
 /// Revokes the permissions for the wait queue.
@@ -251,7 +249,7 @@ async fn lock_is_handed_off_under_a_prefix_with_whitespace() {
         let locker = builder.urls(&server.url()).connect().await.unwrap();
         let (held, waiting) = (hold(&locker).await, wait(&locker));
         let queue = format!("{prefix}wait:r");
-        eventually_async("the waiter", HALF_TTL, async || server.exists(&queue)).await;
+        eventually_async("the waiter", HALF_TTL, || server.exists(&queue)).await;
         // The scripts split an entry at any whitespace.
         let entry = server
             .command(&["ZRANGE", &queue, "0", "0"])

@@ -120,7 +120,7 @@ async fn waiters_leave_no_key_without_any_one_optional_permission() {
             waiter.with_options(impatient).acquire(change).await.unwrap_err();
             let refusals = server.calls("pttl");
             let (next, ()) = tokio::join!(waiter.acquire(change), async {
-                eventually_async("a refusal", SOON, async || server.calls("pttl") > refusals).await;
+                eventually_async("a refusal", SOON, || server.calls("pttl") > refusals).await;
                 held.release().await.expect(change);
             });
             next.expect(change).release().await.expect(change);
@@ -171,7 +171,7 @@ async fn denied_optional_command_is_tried_once() {
     for reconnected in 1..=3 {
         let connected = server.total_connections();
         server.command(&["CLIENT", "KILL", "TYPE", "pubsub"]);
-        eventually_async("a new connection that votes", SOON, async || {
+        eventually_async("a new connection that votes", SOON, || {
             server.total_connections() > connected && all_vote(&locker)
         })
         .await;
@@ -183,7 +183,7 @@ async fn denied_optional_command_is_tried_once() {
 async fn taken_and_given_back(server: Arc<Server>, change: &'static str, named: &'static str) {
     let (user, resource) = (format!("user{change}"), format!("r{change}"));
     let locker = as_user(&server, &user, &[]).connect().await.unwrap();
-    eventually_async("its vote", SOON, async || all_vote(&locker)).await;
+    eventually_async("its vote", SOON, || all_vote(&locker)).await;
     // Cover a new counter, one that must read the high-water mark, and one that need not.
     let counters = [("new", None), ("first", Some(64)), ("within", Some(70))]
         .map(|(name, counter)| (format!("{name}{change}"), counter));
@@ -206,16 +206,16 @@ async fn taken_and_given_back(server: Arc<Server>, change: &'static str, named: 
         assert!(why.contains(named), "{change} {named}: {why}");
         true
     };
-    eventually_async(named, SOON, async || is_told()).await;
+    eventually_async(named, SOON, is_told).await;
     let error = locker.try_acquire(&resource).await.expect_err(change).to_string();
     assert!(error.contains(named), "{change} {named}: {error}");
     set_user(&server, &user, &[&change.replace('-', "+")]);
-    eventually_async("its vote", SOON, async || all_vote(&locker)).await;
-    eventually_async("no key", SOON, async || !server.exists(&key(&resource))).await;
+    eventually_async("its vote", SOON, || all_vote(&locker)).await;
+    eventually_async("no key", SOON, || !server.exists(&key(&resource))).await;
     locker.try_acquire(&resource).await.unwrap().release().await.unwrap();
     for ((name, _), before) in counters.iter().zip(granted) {
         let free = || !server.exists(&key(name));
-        eventually_async("no key", SOON, async || free()).await;
+        eventually_async("no key", SOON, free).await;
         let token = locker.try_acquire_fenced(name).await.unwrap().token().get();
         assert!(token > before, "{token} after {before} for {name}");
     }
@@ -255,12 +255,12 @@ async fn refused_node_completes_releases_before_extending() {
     set_user(&server, "some", &["-del"]);
     drop(other);
     let is_refused = || matches!(node(&locker, 0).state, NodeState::Refused { .. });
-    eventually_async("a refusal", SOON, async || is_refused()).await;
+    eventually_async("a refusal", SOON, is_refused).await;
     assert_eq!(node(&locker, 0).owed_releases, 1);
     let error = held.extend(SOON).await.unwrap_err();
     assert!(!error.is_lost() && error.to_string().contains("releases that it missed"), "{error}");
     set_user(&server, "some", &["+del"]);
-    eventually_async("its vote", SOON, async || all_vote(&locker)).await;
+    eventually_async("its vote", SOON, || all_vote(&locker)).await;
     held.extend(SOON).await.unwrap();
     held.release().await.unwrap();
 }

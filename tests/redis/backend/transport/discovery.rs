@@ -49,7 +49,7 @@ async fn grant_from_a_deposed_master_is_rejected() {
     sentinels.name([1], next.port(), 1);
     let error = locker.try_acquire("r").await.unwrap_err();
     assert!(error.to_string().contains(&next.port().to_string()), "{error}");
-    eventually_async("the vote to be released", LIMIT, async || master.keys().is_empty()).await;
+    eventually_async("the vote to be released", LIMIT, || master.keys().is_empty()).await;
     let guard = locker.acquire("r").await.unwrap();
     assert_eq!((master.keys().len(), next.keys().len()), (0, 1));
     guard.release().await.unwrap();
@@ -101,8 +101,7 @@ async fn overlapping_rounds_need_no_new_connection() {
     // The second round starts while the first uses the connections of a majority.
     let asked = sentinels.asked();
     let second = async {
-        eventually_async("the first round", LIMIT, async || sentinels.asked_more_than(&asked) >= 2)
-            .await;
+        eventually_async("the first round", LIMIT, || sentinels.asked_more_than(&asked) >= 2).await;
         locker.try_acquire("second").await
     };
     let _guards = tokio::try_join!(locker.try_acquire("first"), second).unwrap();
@@ -154,9 +153,9 @@ async fn discovered_sentinel_is_queried_immediately() {
             Locker::builder().urls(&sentinels.url_of(2)).new_fleet().connect_lazy().unwrap();
 
         // The second seed names the third sentinel.
-        eventually_async("a query to the seed", LIMIT, async || sentinels.asked()[1] > 0).await;
+        eventually_async("a query to the seed", LIMIT, || sentinels.asked()[1] > 0).await;
         let since = Instant::now();
-        eventually_async("a query to its peer", LIMIT, async || sentinels.asked()[2] > 0).await;
+        eventually_async("a query to its peer", LIMIT, || sentinels.asked()[2] > 0).await;
         let took = since.elapsed();
 
         drop(locker.acquire("r").await.unwrap());
@@ -169,7 +168,7 @@ async fn discovered_sentinel_is_queried_immediately() {
 async fn while_asked(locker: &Locker, sentinels: &MockSentinels, name: &str) -> JoinHandle<bool> {
     let (locker, name, before) = (locker.clone(), name.to_owned(), sentinels.asked());
     let asks = tokio::spawn(async move { locker.try_acquire(&name).await.is_ok() });
-    eventually_async("a request", LIMIT, async || sentinels.asked_more_than(&before) >= 2).await;
+    eventually_async("a request", LIMIT, || sentinels.asked_more_than(&before) >= 2).await;
     asks
 }
 
@@ -221,7 +220,7 @@ async fn hand_off_from_a_deposed_master_is_rejected() {
     let held = plain.acquire("r").await.unwrap();
     let waiting = tokio::spawn(async move { locker.acquire("r").await.unwrap() });
     let is_queued = || master.command(&["ZCARD", "quorumlock:wait:r"]).into_int() == 1;
-    eventually_async("a waiter", LIMIT, async || is_queued()).await;
+    eventually_async("a waiter", LIMIT, is_queued).await;
 
     sentinels.name(0..3, next.port(), 1);
     held.release().await.unwrap();
@@ -267,7 +266,7 @@ async fn holder_reclaims_its_lock_on_a_promoted_replica_without_the_key() {
     let locker = connect(&sentinels.url(), 5 * TTL).await;
     let held = locker.acquire("r").await.unwrap();
     sentinels.name(0..3, next.port(), 1);
-    eventually_async("the key", LIMIT, async || next.exists("quorumlock:lock:r")).await;
+    eventually_async("the key", LIMIT, || next.exists("quorumlock:lock:r")).await;
     held.release().await.unwrap();
 }
 
@@ -301,5 +300,5 @@ async fn query_to_an_unresponsive_sentinel_times_out() {
     (0..3).for_each(|index| sentinels.silence(index));
     let locker = Locker::builder().urls(&sentinels.url()).connect_lazy().unwrap();
     let has_timed_out = || locker.nodes()[0].state.to_string().contains("no reply within 2s");
-    eventually_async("a query timeout", LIMIT, async || has_timed_out()).await;
+    eventually_async("a query timeout", LIMIT, has_timed_out).await;
 }

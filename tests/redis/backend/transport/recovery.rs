@@ -113,7 +113,7 @@ async fn granted_permission_restores_notifications_without_a_reconnect() {
         let held = locker.acquire("held").await.unwrap();
         let connections = server.total_connections();
         set_user(&server, "app", &[grant]);
-        eventually_async("a subscription", TIMEOUT, async || has_subscriber(&server)).await;
+        eventually_async("a subscription", TIMEOUT, || has_subscriber(&server)).await;
         held.release().await.unwrap();
         assert_eq!(server.total_connections(), connections);
         assert_eq!(server.command(&["ACL", "LOG"]), Reply::Array(Vec::new()));
@@ -128,7 +128,7 @@ async fn connection_opened_during_loading_subscribes_afterwards() {
     proxy.rewrite_once("\nloading:0", "\nloading:1");
     let builder = Locker::builder().new_fleet().connect_timeout(TIMEOUT);
     let locker = builder.urls(&proxy.url()).connect().await.unwrap();
-    eventually_async("admission", TIMEOUT, async || all_vote(&locker)).await;
+    eventually_async("admission", TIMEOUT, || all_vote(&locker)).await;
     assert_eq!(proxy.pending_rewrites(), 0);
     assert!(has_subscriber(&server));
 }
@@ -186,7 +186,7 @@ async fn busy_server_is_retryable() {
     for (server, url) in servers(&["--lua-time-limit", "1"]) {
         let _script = server.send(&["EVAL", "while true do end", "0"]);
         let is_busy = || matches!(server.command(&["PING"]), Reply::Error(_));
-        eventually_async("a BUSY reply", TIMEOUT, async || is_busy()).await;
+        eventually_async("a BUSY reply", TIMEOUT, is_busy).await;
         assert_retryable(&url).await;
         assert_retryable(&format!("{url}/1")).await;
     }
@@ -210,7 +210,7 @@ async fn connect_succeeds_while_the_server_loads_its_dataset() {
         server.command(&["DEBUG", "POPULATE", "5000", "other", "1024"]);
         let _reload = server.send(&["DEBUG", "RELOAD"]);
         let is_loading = || server.info("persistence")["loading"] == "1";
-        eventually_async("loading", TIMEOUT, async || is_loading()).await;
+        eventually_async("loading", TIMEOUT, is_loading).await;
         let link = node(&url).connect(&[]).await.unwrap();
         assert!(inspect(&link).await.unwrap().is_loading);
     }

@@ -46,8 +46,7 @@ async fn lose_reply(redis: &FenceConnection, server: &Server, proxy: &Proxy, key
 
     proxy.drop_replies();
     let disconnect = async {
-        eventually_async("the write", LIMIT, async || server.get(key).as_deref() == Some("2"))
-            .await;
+        eventually_async("the write", LIMIT, || server.get(key).as_deref() == Some("2")).await;
         proxy.cut_and_pass();
     };
     let (interrupted, ()) = tokio::join!(increment(), disconnect);

@@ -25,7 +25,7 @@ async fn reset(master: &Server, old: &str) -> Result<usize, ResetError> {
 
     let before = master.get(MARKER);
     let skip_wait = async {
-        eventually_async("the reset to begin", LIMIT, async || master.get(MARKER) != before).await;
+        eventually_async("the reset to begin", LIMIT, || master.get(MARKER) != before).await;
         sleep(SECOND / 2).await;
         pause();
         advance(wait).await;
@@ -90,7 +90,7 @@ async fn most_listed_nodes_are_down() {
     // The other servers may have held locks, so the list is stored.
     let client = urls(&mistaken).max_ttl(SECOND * 2).ttl(SECOND * 2).connect_lazy().unwrap();
     let is_admitted = || server.get(MARKER).is_some_and(|text| text.contains("state: admitted"));
-    eventually_async("the server's admission", LIMIT, async || is_admitted()).await;
+    eventually_async("the server's admission", LIMIT, is_admitted).await;
     client.shutdown().await;
 
     assert_advises(|| urls(&server.url()), "fleet reset --nodes NEW_URLS --from OLD_URLS").await;

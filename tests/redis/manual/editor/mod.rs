@@ -26,7 +26,7 @@ async fn late_write_is_accepted(
     proxy.hold_requests();
     tokio::select! {
         result = save(&locker, &alice, &ticket, b"late") => panic!("{result:?}"),
-        () = eventually_async("the write", LIMIT,async || proxy.held_bytes() > 0) => {}
+        () = eventually_async("the write", LIMIT,|| proxy.held_bytes() > 0) => {}
     }
     until_free().await;
 
@@ -34,7 +34,7 @@ async fn late_write_is_accepted(
     assert_eq!(text, b"first");
     let calls = server.calls("evalsha");
     proxy.pass();
-    eventually_async("the late write", LIMIT, async || server.calls("evalsha") > calls).await;
+    eventually_async("the late write", LIMIT, || server.calls("evalsha") > calls).await;
     let page = server.get("page:7").unwrap();
 
     save(&locker, &bob, &ticket, b"bob").await.unwrap();

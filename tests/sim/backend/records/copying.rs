@@ -124,7 +124,7 @@ async fn each_node_is_scanned_once_even_if_the_copying_client_dies() {
         cluster.start_trace();
         let (mut trace, mut survivor) = (String::new(), 0);
         if dies {
-            eventually_async("the copy", MS(60_000), async || {
+            eventually_async("the copy", MS(60_000), || {
                 trace += &cluster.take_trace();
                 cluster.start_trace();
                 scans(&trace, " → n1 ") >= 5
@@ -239,8 +239,7 @@ async fn stopped_client_releases_the_locks_that_it_took_for_copying() {
         set_latency(&client, 20);
         fill(&cluster, "quorumlock:done:", 10);
         restart(&cluster, 0).await;
-        eventually_async("the copy", MS(60_000), async || cluster.keys(1).contains_key(COPYING))
-            .await;
+        eventually_async("the copy", MS(60_000), || cluster.keys(1).contains_key(COPYING)).await;
         sleep(delay).await;
         if shuts_down {
             assert_eq!(locker.shutdown().await.unanswered, []);
@@ -261,7 +260,7 @@ async fn shutdown_waits_neither_for_an_idle_future_nor_for_a_node_that_it_never_
     sleep(MS(1_000)).await;
     let mut acquire = Box::pin(locker.acquire("r"));
     timeout(Duration::ZERO, &mut acquire).await.unwrap_err();
-    eventually_async("the copy", MS(60_000), async || cluster.keys(0).contains_key(LOCK)).await;
+    eventually_async("the copy", MS(60_000), || cluster.keys(0).contains_key(LOCK)).await;
     assert_eq!(timeout(MS(1_000), locker.shutdown()).await.unwrap().unanswered, []);
     assert!(!(0..2).any(|node| cluster.keys(node).contains_key(LOCK)));
 }

@@ -24,7 +24,7 @@ use crate::{
     fixture::{DEFAULT_TTL, one_client, two_clients},
     logs::Logs,
     support::{
-        futures::eventually_async,
+        futures::eventually_resolves,
         timing::{MINUTE, MS, SECS},
     },
 };
@@ -285,9 +285,9 @@ async fn blocked_term_keeps_its_lock_while_the_others_work_and_move() {
         Ok(())
     });
     let warnings = || logs.messages().concat().matches("is blocked").count();
-    eventually_async("the warning", 2 * MINUTE, async || warnings() > 0).await;
+    eventually_resolves("the warning", 2 * MINUTE, async || warnings() > 0).await;
     let before = steps.load(Ordering::Relaxed);
-    eventually_async("the other terms", 2 * MINUTE, async || {
+    eventually_resolves("the other terms", 2 * MINUTE, async || {
         steps.load(Ordering::Relaxed) > before + 6
     })
     .await;
@@ -297,17 +297,18 @@ async fn blocked_term_keeps_its_lock_while_the_others_work_and_move() {
         let holders = first.holders_with_prefix("orders#partition-").await.unwrap();
         holders.iter().filter(|(_, holder)| holder.identity() == "second").count()
     };
-    eventually_async("an even share", 2 * MINUTE, async || share_of_second().await == 2).await;
+    eventually_resolves("an even share", 2 * MINUTE, async || share_of_second().await == 2).await;
 
     replica.abort();
-    eventually_async("the last term that can move", 2 * MINUTE, async || {
+    eventually_resolves("the last term that can move", 2 * MINUTE, async || {
         share_of_second().await == 3
     })
     .await;
     assert_eq!(first.holder("orders#partition-0").await.unwrap().unwrap().identity(), "first");
 
     drop(unblock);
-    eventually_async("the blocked term", 2 * MINUTE, async || share_of_second().await == 4).await;
+    eventually_resolves("the blocked term", 2 * MINUTE, async || share_of_second().await == 4)
+        .await;
     assert_eq!(warnings(), 1);
     assert!(!ran_on_client_thread.load(Ordering::Relaxed));
 }

@@ -123,7 +123,7 @@ async fn leader_that_returns_after_a_loss_leads_again() {
         Locker::builder().store(MemoryStore::new()).ttl(SHORT_TTL).connect().await.unwrap();
     let stop = CancellationToken::new();
     let leader = start("leader", Step::Blocks, locker, &stop);
-    eventually_async("a second term", LIMIT, async || ENDED.with_borrow(Vec::len) > 1).await;
+    eventually_async("a second term", LIMIT, || ENDED.with_borrow(Vec::len) > 1).await;
     stop.cancel();
     leader.await.unwrap().unwrap();
 }

@@ -65,6 +65,7 @@ fn an_exporter_has_every_metric_of_the_dashboard_and_alerts() {
 fn documented_metrics_version_matches_the_manifest() {
     let manifest: toml::Table = include_str!("../../../Cargo.toml").parse().unwrap();
     let version = manifest["dependencies"]["metrics"]["version"].as_str().unwrap();
+    let (version, _patch) = version.rsplit_once('.').unwrap();
     assert!(include_str!("../../../src/lib.rs").contains(&format!("`metrics` {version}")));
 }
 

@@ -108,7 +108,8 @@ pub(crate) fn outcome(url: &str, first: &str, ca: &str) -> String {
         build("tests/redis/hosted/resolver_shim.c", directory.path()).expect("a C compiler, `cc`");
     let preload = ("LD_PRELOAD", shim.to_str().unwrap());
     let variables = [(URL, url), (CA, ca), ("QUORUMLOCK_FIRST_ADDRESS", first), preload];
-    Twin::start_with("addresses::client_process", &variables).says("", LIMIT.saturating_mul(2))
+    Twin::start_with("hosted::addresses::client_process", &variables)
+        .says("", LIMIT.saturating_mul(2))
 }
 
 #[tokio::test]

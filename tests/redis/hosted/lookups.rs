@@ -57,7 +57,7 @@ async fn client_process() {
 
 /// Returns `locked` or the client's error, when a name replaces 127.0.0.1 in the URL.
 fn outcome(url: &str, name: Name) -> String {
-    outcome_of("lookups::client_process", url, name)
+    outcome_of("hosted::lookups::client_process", url, name)
 }
 
 fn outcome_of(process: &str, url: &str, name: Name) -> String {
@@ -198,5 +198,5 @@ fn mysql_keeps_its_locks_beside_busy_tasks_despite_slow_lookups() {
     let proxy = crate::support::Proxy::start(server.port());
     proxy.delay(Duration::from_millis(50));
     let url = format!("mysql://root@{}/app?ssl-mode=DISABLED", proxy.addr());
-    assert_eq!(outcome_of("lookups::busy_client_process", &url, Name::Slow), "0 lost");
+    assert_eq!(outcome_of("hosted::lookups::busy_client_process", &url, Name::Slow), "0 lost");
 }

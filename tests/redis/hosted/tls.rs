@@ -307,7 +307,8 @@ async fn discovered_master_with_an_unrelated_name_is_rejected() {
 /// Reruns itself in a child process, because the system roots are selected by the environment.
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_with_an_ip_certificate_is_verified_against_the_system_roots() {
-    const NAME: &str = "tls::cluster_with_an_ip_certificate_is_verified_against_the_system_roots";
+    const NAME: &str =
+        "hosted::tls::cluster_with_an_ip_certificate_is_verified_against_the_system_roots";
     const URL: &str = "QUORUMLOCK_TLS_CLUSTER";
     if let Ok(url) = env::var(URL) {
         assert_locks_work(single(url)).await;

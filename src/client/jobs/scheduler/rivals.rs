@@ -19,8 +19,8 @@ use crate::{
 const HANDOVER: Duration = Duration::from_secs(5);
 
 impl Scheduler<'_> {
-    /// Lists this scheduler until the result is dropped. Fails if an earlier one of this client, with a different schedule, would
-    /// keep taking its runs.
+    /// Lists this scheduler until the result is dropped. Fails if an earlier one of this client, with a
+    /// different schedule, would keep taking its runs.
     pub(super) async fn list_unless_rivalled(&self) -> Result<impl Sized + use<>, AcquireError> {
         let own = self.schedule.to_string();
         let schedule = self.schedule.clone();

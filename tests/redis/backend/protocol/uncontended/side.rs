@@ -60,7 +60,7 @@ impl Side {
         let size = group.locks.len();
         let (name, numbers, keys_per_lock) = match group.operation {
             Operation::Acquire { idle, sequence } => ("acquire", [TTL, idle, sequence], 3),
-            Operation::Raise { .. } => ("raise", ["300000", "0", "0"], 2),
+            Operation::Raise { .. } => ("raise", ["0", "300000", "0"], 2),
             Operation::Extend { ttl } => ("extend", [ttl, "0", "0"], 1),
             Operation::Release => ("release", ["0"; 3], 3),
         };

@@ -82,6 +82,25 @@ async fn failing_renewals_of_waiters_take_turns() {
     assert_retries_take_turns(&mock, "LeaseKeepAlive").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn refused_grants_do_not_starve_a_release_that_failed_once() {
+    const NO_SPACE: i32 = 8;
+    let etcds = Etcds::start(1);
+    let (locker, mock) = connect_by_mock(&etcds).await;
+    let guard = locker.acquire("r").await.unwrap();
+    mock.refuse("LeaseGrant", NO_SPACE, "etcdserver: mvcc: database space exceeded");
+    let _waiters = spawn_waiters(&locker);
+    eventually("long pauses", LIMIT, || mock.calls("LeaseGrant") >= CALLS + 18);
+
+    mock.refuse("LeaseRevoke", UNAVAILABLE, "no leader");
+    let before = mock.calls("LeaseRevoke");
+    drop(guard);
+    eventually("the failure", LIMIT, || mock.calls("LeaseRevoke") > before);
+    mock.pass("LeaseRevoke");
+    wait_for_keys(&mut observer(&etcds).await, 0).await;
+}
+
 /// Checks that all calls repeat `method` within a second, in which only ten of them would get a turn.
 async fn all_continue(mock: &Mock, method: &str, before: u32) -> Result<(), String> {
     sleep(MS(1_000)).await;

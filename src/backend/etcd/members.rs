@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     backend::{
-        leased::retries::Retries,
+        leased::{outage::RetryKind, retries::Retries},
         limits::{capacity, throttle::Share},
         telemetry::outage_log::OutageLog,
     },
@@ -68,6 +68,15 @@ impl Class {
     /// Whether retries wait for their turn in an outage. A holder's cannot, because its lock expires.
     pub(super) const fn backs_off(self) -> bool {
         !matches!(self, Self::Record | Self::Renew)
+    }
+
+    /// A full cluster refuses only grants, which must not take the turns of releases and waiters.
+    pub(super) const fn retry_kind(self) -> RetryKind {
+        match self {
+            Self::Release => RetryKind::Release,
+            Self::Wait => RetryKind::Wait,
+            Self::Grant | Self::Acquire | Self::Record | Self::Renew => RetryKind::Attempt,
+        }
     }
 
     /// The maximum number of concurrent requests.

@@ -3,7 +3,8 @@
 //! 1. A round tries each member once. If a member has not replied within the [hedge delay](Members::hedge_delay),
 //!    the round also tries the next one.
 //! 2. Between rounds, the request waits for its [turn](crate::backend::leased::outage). The pauses end once a
-//!    repeated request succeeds or a member recovers. A read proves nothing, because a full cluster still serves those.
+//!    repeated request or an acquisition succeeds, or a member recovers. Other successes prove nothing, because
+//!    a full cluster still serves reads and keep-alives.
 //! 3. The reply to any earlier copy is accepted throughout. Unless the request is a renewal, that lasts for at least
 //!    [`RETRY_TIMEOUT`] from the first copy.
 //!
@@ -30,10 +31,7 @@ use super::{
     timing::{POLL_INTERVAL, RETRY_TIMEOUT},
 };
 use crate::{
-    backend::{
-        leased::outage::RetryKind,
-        limits::{capacity::Permit, throttle::Share},
-    },
+    backend::limits::{capacity::Permit, throttle::Share},
     runtime::due_after,
     types::{NodeFailure, NodeOutcome, NodeReports},
 };
@@ -136,7 +134,7 @@ impl Members {
             if class.backs_off() {
                 self.retries.record_failure();
             }
-            let pause = self.pause(class, next_round, end);
+            let pause = self.pause(class, started, next_round, end);
             let next =
                 self.between_rounds(class, &mut slot, &mut in_flight, end, last_reply, pause);
             match next.await {
@@ -217,13 +215,14 @@ impl Members {
     }
 
     /// Waits until the next round may start. Returns `false` if the time is up first.
-    async fn pause(&self, class: Class, earliest: Instant, end: Instant) -> bool {
+    async fn pause(&self, class: Class, started: Instant, earliest: Instant, end: Instant) -> bool {
         if Instant::now() >= end {
             return false;
         }
         sleep_until(earliest).await;
         let left = end.duration_since(Instant::now());
-        !class.backs_off() || self.retries.turn(RetryKind::Round, left).await
+        !class.backs_off()
+            || self.retries.turn_after(started.elapsed(), class.retry_kind(), left).await
     }
 
     /// Waits after a failed round, and returns what follows: another round, the late result of a

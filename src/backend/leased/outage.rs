@@ -11,6 +11,7 @@ use crate::runtime::Moment;
 const MIN_PAUSE: Duration = Duration::from_millis(250);
 /// With jitter, a client still recovers within 3 s.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
+const MAX_LATENESS: Duration = Duration::from_millis(100);
 /// A wrong `Retry-After` must not disable the client for good.
 const MAX_RETRY_AFTER: Duration = Duration::from_mins(5);
 
@@ -20,9 +21,12 @@ pub(crate) enum RetryKind {
     Attempt,
     Release,
     Probe,
-    /// Any request that every member of a cluster has failed.
-    #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "only etcd has members"))]
-    Round,
+    /// The renewal of a waiter's place in a queue.
+    #[cfg_attr(
+        not(feature = "etcd"),
+        expect(dead_code, reason = "other waiters repeat their attempt")
+    )]
+    Wait,
 }
 
 /// The evidence of one call about the server's health.
@@ -49,7 +53,7 @@ pub(super) struct Outage {
     next_attempt: Moment,
     next_release: Moment,
     next_probe: Moment,
-    next_round: Moment,
+    next_wait: Moment,
     /// Set by a shutdown, whose requests never wait.
     is_ignored: bool,
 }
@@ -91,9 +95,13 @@ impl Outage {
     }
 
     /// Takes the kind's turn, or returns how long to wait for it.
+    ///
+    /// An operation is late for each turn by 1% of the time for which it has been failing. The newest
+    /// failure thus gets the turn, and operations that never succeed cannot starve one that failed once.
     pub(super) fn take_turn(
         &mut self,
         kind: RetryKind,
+        failing_for: Duration,
         now: Moment,
         randomness: u32,
     ) -> Result<(), Duration> {
@@ -101,10 +109,14 @@ impl Outage {
             RetryKind::Attempt => &mut self.next_attempt,
             RetryKind::Release => &mut self.next_release,
             RetryKind::Probe => &mut self.next_probe,
-            RetryKind::Round => &mut self.next_round,
+            RetryKind::Wait => &mut self.next_wait,
         };
 
-        let turn_at = if self.since.is_some() { *next } else { now };
+        let turn_at = if self.since.is_some() {
+            next.plus(failing_for.div_f64(100.0).min(MAX_LATENESS))
+        } else {
+            now
+        };
         let due = turn_at.max(self.throttled_until);
         if now < due {
             return Err(due.since(now));

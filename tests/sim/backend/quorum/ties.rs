@@ -160,6 +160,26 @@ async fn stream_of_tries_needs_no_queues() {
     assert_eq!(needless_skips(Some("ZPOPMIN")).await, 0);
 }
 
+#[tokio::test(start_paused = true)]
+async fn loser_of_a_tie_notices_a_run_that_is_shorter_than_its_pause() {
+    const BURSTS: usize = 12;
+    let (_cluster, lockers) = regions(80, None).await;
+    let work = async |_: &_| {
+        sleep(MS(100)).await;
+        Ok::<_, quorumlock::RunError>(())
+    };
+
+    let mut runs = 0;
+    for burst in 0..BURSTS {
+        let name = format!("burst{burst}");
+        let results = join_all(lockers.iter().map(|locker| locker.try_run(&name, work))).await;
+        runs += results.into_iter().filter_map(Result::unwrap).count();
+        sleep(MS(600)).await;
+    }
+    // A caller that finds the lock free again may run too.
+    assert!((BURSTS..BURSTS + 3).contains(&runs), "{runs}");
+}
+
 async fn needless_skips(denied: Option<&str>) -> usize {
     const ROUND_TRIP_MS: u64 = 80;
     let (_cluster, lockers) = regions(ROUND_TRIP_MS, denied).await;

@@ -342,3 +342,18 @@ async fn failed_attempt_keeps_a_ticket_after_the_clocks_were_set_back() {
     assert_eq!(detached_on(&cluster), [0, 1, 2]);
     assert!((55_000..60_000).contains(&cluster.pttl(2, KEY)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn detach_outlasts_a_brief_stall() {
+    let cluster = new_cluster(3);
+    let locker = connect(&cluster).await;
+    let guard = locker.acquire("r").await.unwrap();
+
+    (0..3).for_each(|node| cluster.freeze(node));
+    let thaw = async {
+        sleep(MS(400)).await;
+        (0..3).for_each(|node| cluster.thaw(node));
+    };
+    let (ticket, ()) = tokio::join!(guard.detach(HOUR), thaw);
+    assert!(!locker.resume(&ticket.unwrap()).await.unwrap().is_lost());
+}

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use tokio::time::{sleep, timeout};
+
 use super::Lease;
 use crate::{
     backend::{
@@ -123,7 +125,11 @@ impl Lease {
             return Err(DetachError::Lost);
         }
 
+        // A failed swap costs the lock, so it outlasts a moment of late replies.
+        let patience = self.params.longest_node_timeout();
         let slot = next_slot().await;
+        timeout(patience, until_voting(&quorum)).await.ok();
+
         let id = TicketId::new(OwnerId::of_bits(quorum.random.bits()));
         let expires_ms = quorum.registry.server_unix_ms().saturating_add(millis(keep_for));
         let votes = self.end_for_detach(&quorum)?;
@@ -135,9 +141,9 @@ impl Lease {
         let must_release = swaps.iter().map(Option::is_some).collect();
         let mut cleanup = Cleanup { lease: self, key, id, must_release };
 
-        let mut round = votes.swap(swaps, self.params.node_timeout, slot);
+        let mut round = votes.swap(swaps, patience, slot);
         let record = |reply: &Reply| reply.confirmed_outcome().into();
-        round.decided_with(self.params.node_timeout, record, all_replied).await;
+        round.decided_with(patience, record, all_replied).await;
 
         let outcomes = round.outcomes_with(record);
         // Each node that confirmed has a lineage, which identifies the period since it last lost data.
@@ -184,6 +190,13 @@ impl Lease {
         let record = |reply: &Reply| self.state().record_renewal(reply);
         round.decided_with(self.params.node_timeout, record, all_replied).await;
         self.ownership(self.note_extension(&mut round))
+    }
+}
+
+async fn until_voting(quorum: &Quorum) {
+    const POLL_INTERVAL: Duration = Duration::from_millis(10);
+    while !quorum.is_voting() && quorum.closed().is_none() {
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -59,7 +59,7 @@ pub async fn an_operation_that_timed_out_may_still_run(world: &impl World) {
 
 pub async fn a_link_that_the_server_closed_ends(world: &impl World) {
     let mut link = connect(world).await;
-    let early = tokio::time::timeout(SHORT, link.next()).await;
+    let early = tokio::time::timeout(SHORT, link.next_event()).await;
     assert!(early.is_err(), "ended while the connection was fine: {early:?}");
     world.kill_client(client_id(&link));
     closes(&mut link).await;
@@ -119,7 +119,7 @@ pub async fn connecting_leaves_the_links_of_other_processes_alone(world: &impl W
 pub async fn a_dead_server_is_unreachable(world: &impl World) {
     world.crash();
     let connected = tokio::time::timeout(SOON, world.node().connect(&[])).await;
-    let failure = connected.expect("bounded by the node itself").err().expect("no link");
+    let failure = connected.expect("bounded by the node itself").expect_err("no link");
     assert_matches!(failure, NodeFailure::Unreachable { .. });
 }
 

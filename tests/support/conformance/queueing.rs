@@ -52,7 +52,7 @@ fn wait_fenced(owner: OwnerId, number: u32) -> Operation {
 
 /// Receives the next hand-off notification.
 pub(super) async fn next_hand_off(link: &mut Admitted) -> HandedOver {
-    let event = tokio::time::timeout(SOON, link.next()).await;
+    let event = tokio::time::timeout(SOON, link.next_event()).await;
     let LinkEvent::HandedOver(lock) = event.expect("timed out waiting for the lock") else {
         panic!("the connection has ended")
     };
@@ -60,7 +60,7 @@ pub(super) async fn next_hand_off(link: &mut Admitted) -> HandedOver {
 }
 
 async fn assert_no_hand_off(link: &mut Admitted) {
-    let event = tokio::time::timeout(SHORT, link.next()).await;
+    let event = tokio::time::timeout(SHORT, link.next_event()).await;
     assert!(event.is_err(), "{event:?}");
 }
 

@@ -20,6 +20,7 @@ use crate::{
     types::NodeFailure,
 };
 
+#[expect(clippy::large_enum_variant, reason = "each driver has one, which is usually open")]
 pub(super) enum Connection {
     Connecting {
         attempt: BoxFuture<'static, Result<RedisLink, NodeFailure>>,
@@ -64,7 +65,7 @@ impl Connection {
     pub(super) async fn changed(&mut self) -> Change {
         match self {
             Self::Connecting { attempt, .. } => Change::Connected(attempt.await),
-            Self::Open { link, .. } => Change::LinkEvent(link.next().await),
+            Self::Open { link, .. } => Change::LinkEvent(link.next_event().await),
         }
     }
 

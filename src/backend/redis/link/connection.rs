@@ -131,7 +131,7 @@ impl RedisLink {
 
     /// Sends one operation and decodes its reply. `marker_id` is the admission that the request expects.
     ///
-    /// The caller must apply a timeout, and poll [`next`](Self::next) to detect a closed connection.
+    /// The caller must apply a timeout, and poll [`next_event`](Self::next_event) to detect a closed connection.
     ///
     /// # Errors
     ///
@@ -283,7 +283,6 @@ impl RedisLink {
 
     /// Like [`holder`](Self::holder), for several hundred keys in one request. A key that is not
     /// a string counts as missing. Unless `with_ttl` is set, the TTLs are meaningless.
-    #[must_use]
     pub fn read_keys(
         &self,
         keys: Vec<Key>,
@@ -293,7 +292,7 @@ impl RedisLink {
     }
 
     /// Waits for the next unsolicited event. Cancel safe.
-    pub fn next(&mut self) -> impl Future<Output = LinkEvent> + Send {
+    pub fn next_event(&mut self) -> impl Future<Output = LinkEvent> + Send {
         poll_fn(|context| self.poll_event(context))
     }
 

@@ -93,7 +93,7 @@ pub(super) fn number(error: &Error) -> Option<u16> {
 /// Classifies a failed statement: *rejected* if the configuration must change, *unwritable* if the
 /// server refuses writes for now, and otherwise *unavailable*.
 pub(super) fn of_statement(error: Error) -> StoreError {
-    let message = error.as_database_error().map_or_default(|error| error.message());
+    let message = error.as_database_error().map_or_default(sqlx::error::DatabaseError::message);
     match number(&error) {
         Some(_) if is_denied(&error) => StoreError::rejected(format!(
             "{message}; grant SELECT, INSERT, UPDATE and DELETE on quorumlock_entries and quorumlock_state, \

@@ -151,8 +151,8 @@ struct TaskEvents {
 impl Events for TaskEvents {
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Event> {
         let awaited = self.awaited.get_mut();
-        let received = pin!(awaited.next()).poll(context);
-        received.map(|received| match received {
+        let next = pin!(awaited.next()).poll(context);
+        next.map(|event| match event {
             Received::Message(message, receiver) => {
                 awaited.push(next_message(receiver));
                 Event::Message(message)

@@ -24,6 +24,9 @@ use crate::{
     },
 };
 
+/// How often a detach checks whether the nodes vote again.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
 /// Releases the lease, and the detached lock wherever no ticket lists it.
 struct Cleanup<'a> {
     lease: &'a Lease,
@@ -121,8 +124,11 @@ impl Lease {
         let next_slot = async || quorum.ticket_slot(key).await.map(Slot::for_all_nodes);
 
         // Renew first, so that the ticket can list as many nodes as possible.
-        if self.gather_votes(next_slot().await).await == Some(Ownership::Gone) {
-            return Err(DetachError::Lost);
+        match self.gather_votes(next_slot().await).await {
+            Some(Ownership::Gone) => return Err(DetachError::Lost),
+            Some(Ownership::Ours) => {}
+            // The drivers may not have noticed the missing replies yet.
+            Some(Ownership::Unknown) | None => sleep(POLL_INTERVAL).await,
         }
 
         // A failed swap costs the lock, so it outlasts a moment of late replies.
@@ -194,7 +200,6 @@ impl Lease {
 }
 
 async fn until_voting(quorum: &Quorum) {
-    const POLL_INTERVAL: Duration = Duration::from_millis(10);
     while !quorum.is_voting() && quorum.closed().is_none() {
         sleep(POLL_INTERVAL).await;
     }

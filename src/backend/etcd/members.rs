@@ -70,12 +70,13 @@ impl Class {
         !matches!(self, Self::Record | Self::Renew)
     }
 
-    /// A full cluster refuses only grants, which must not take the turns of releases and waiters.
+    /// Grants that a full cluster refuses must not take the turns of releases and waiters, and attempts
+    /// that are always denied must not take those of any request.
     pub(super) const fn retry_kind(self) -> RetryKind {
         match self {
             Self::Release => RetryKind::Release,
             Self::Wait => RetryKind::Wait,
-            Self::Grant | Self::Acquire | Self::Record | Self::Renew => RetryKind::Attempt,
+            Self::Grant | Self::Acquire | Self::Record | Self::Renew => RetryKind::Round,
         }
     }
 

@@ -134,7 +134,7 @@ impl Members {
             if class.backs_off() {
                 self.retries.record_failure();
             }
-            let pause = self.pause(class, started, next_round, end);
+            let pause = self.pause(class, next_round, end);
             let next =
                 self.between_rounds(class, &mut slot, &mut in_flight, end, last_reply, pause);
             match next.await {
@@ -215,14 +215,13 @@ impl Members {
     }
 
     /// Waits until the next round may start. Returns `false` if the time is up first.
-    async fn pause(&self, class: Class, started: Instant, earliest: Instant, end: Instant) -> bool {
+    async fn pause(&self, class: Class, earliest: Instant, end: Instant) -> bool {
         if Instant::now() >= end {
             return false;
         }
         sleep_until(earliest).await;
         let left = end.duration_since(Instant::now());
-        !class.backs_off()
-            || self.retries.turn_after(started.elapsed(), class.retry_kind(), left).await
+        !class.backs_off() || self.retries.turn(class.retry_kind(), left).await
     }
 
     /// Waits after a failed round, and returns what follows: another round, the late result of a

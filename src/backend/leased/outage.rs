@@ -11,7 +11,6 @@ use crate::runtime::Moment;
 const MIN_PAUSE: Duration = Duration::from_millis(250);
 /// With jitter, a client still recovers within 3 s.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
-const MAX_LATENESS: Duration = Duration::from_millis(100);
 /// A wrong `Retry-After` must not disable the client for good.
 const MAX_RETRY_AFTER: Duration = Duration::from_mins(5);
 
@@ -27,6 +26,9 @@ pub(crate) enum RetryKind {
         expect(dead_code, reason = "other waiters repeat their attempt")
     )]
     Wait,
+    /// Another request that every member of a cluster has failed.
+    #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "only etcd has members"))]
+    Round,
 }
 
 /// The evidence of one call about the server's health.
@@ -54,6 +56,7 @@ pub(super) struct Outage {
     next_release: Moment,
     next_probe: Moment,
     next_wait: Moment,
+    next_round: Moment,
     /// Set by a shutdown, whose requests never wait.
     is_ignored: bool,
 }
@@ -95,13 +98,9 @@ impl Outage {
     }
 
     /// Takes the kind's turn, or returns how long to wait for it.
-    ///
-    /// An operation is late for each turn by 1% of the time for which it has been failing. The newest
-    /// failure thus gets the turn, and operations that never succeed cannot starve one that failed once.
     pub(super) fn take_turn(
         &mut self,
         kind: RetryKind,
-        failing_for: Duration,
         now: Moment,
         randomness: u32,
     ) -> Result<(), Duration> {
@@ -110,13 +109,10 @@ impl Outage {
             RetryKind::Release => &mut self.next_release,
             RetryKind::Probe => &mut self.next_probe,
             RetryKind::Wait => &mut self.next_wait,
+            RetryKind::Round => &mut self.next_round,
         };
 
-        let turn_at = if self.since.is_some() {
-            next.plus(failing_for.div_f64(100.0).min(MAX_LATENESS))
-        } else {
-            now
-        };
+        let turn_at = if self.since.is_some() { *next } else { now };
         let due = turn_at.max(self.throttled_until);
         if now < due {
             return Err(due.since(now));

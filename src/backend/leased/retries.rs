@@ -84,7 +84,7 @@ impl Retries {
         timeout(due.since(called).min(limit), self.recovered.notified()).await.ok();
 
         let left = limit.saturating_sub(self.clock.now().since(called));
-        let has_turn = self.turn_after(failing_for, kind, left).await;
+        let has_turn = self.turn(kind, left).await;
 
         let now = self.clock.now();
         streak.retried = Some(now);
@@ -94,16 +94,6 @@ impl Retries {
 
     /// Waits for the kind's turn, which is immediate on a healthy backend. Returns `false` if `limit` elapses first.
     pub(crate) async fn turn(&self, kind: RetryKind, limit: Duration) -> bool {
-        self.turn_after(Duration::ZERO, kind, limit).await
-    }
-
-    /// The same for an operation that has been `failing_for` this long, and so yields to newer failures.
-    pub(crate) async fn turn_after(
-        &self,
-        failing_for: Duration,
-        kind: RetryKind,
-        limit: Duration,
-    ) -> bool {
         let called = self.clock.now();
         let randomness = self.random.percent();
         let mut ended = self.outage.subscribe();
@@ -111,12 +101,7 @@ impl Retries {
             let now = self.clock.now();
             let mut turn = Ok(());
             self.outage.send_if_modified(|outage| {
-                turn = outage.take_turn(
-                    kind,
-                    failing_for.saturating_add(now.since(called)),
-                    now,
-                    randomness,
-                );
+                turn = outage.take_turn(kind, now, randomness);
                 // Only the end of an outage wakes the other operations.
                 false
             });
@@ -181,25 +166,10 @@ mod tests {
     async fn attempts_that_never_succeed_do_not_starve_other_kinds() {
         let (retries, turns) = (retries(), Cell::new(0));
         let mut calls = pin!(fail(&retries, &turns));
-        for kind in [RetryKind::Release, RetryKind::Probe, RetryKind::Wait] {
+        for kind in [RetryKind::Release, RetryKind::Probe, RetryKind::Wait, RetryKind::Round] {
             timeout(20 * SECOND, &mut calls).await.ok();
             let started = Instant::now();
             assert!(retries.turn(kind, Duration::MAX).await && started.elapsed().is_zero());
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn new_failure_takes_the_next_turn() {
-        let (retries, turns) = (retries(), Cell::new(0));
-        let mut calls = pin!(fail(&retries, &turns));
-        for _ in 0..10 {
-            timeout(20 * SECOND, &mut calls).await.ok();
-            let before = turns.get();
-            tokio::select! {
-                () = &mut calls => {}
-                _ = retries.turn(RetryKind::Attempt, Duration::MAX) => {}
-            }
-            assert_eq!(turns.get(), before);
         }
     }
 

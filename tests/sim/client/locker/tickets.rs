@@ -357,3 +357,18 @@ async fn detach_outlasts_a_brief_stall() {
     let (ticket, ()) = tokio::join!(guard.detach(HOUR), thaw);
     assert!(!locker.resume(&ticket.unwrap()).await.unwrap().is_lost());
 }
+
+#[tokio::test(start_paused = true)]
+async fn detach_does_not_wait_long_for_a_frozen_minority() {
+    // The node freezes before the renewal, or between that and the swap.
+    for frozen_after in (0..5).map(MS) {
+        let cluster = new_cluster(3);
+        let guard = connect(&cluster).await.acquire("r").await.unwrap();
+        let freeze = async {
+            sleep(frozen_after).await;
+            cluster.freeze(0);
+        };
+        let (ticket, ()) = tokio::join!(timeout(MS(500), guard.detach(HOUR)), freeze);
+        ticket.unwrap().unwrap();
+    }
+}

@@ -20,7 +20,7 @@ use crate::{
     runtime::Moment,
     types::{
         Answer, DetachError, Key, NodeFailure, NodeOutcome, OwnerId, Ticket, TicketId, blocking,
-        millis,
+        millis, quorum,
     },
 };
 
@@ -149,7 +149,8 @@ impl Lease {
 
         let mut round = votes.swap(swaps, patience, slot);
         let record = |reply: &Reply| reply.confirmed_outcome().into();
-        round.decided_with(patience, record, all_replied).await;
+        round.decided_with(patience, record, quorum_or_all_replied).await;
+        round.decided_with(self.params.node_timeout, record, all_replied).await;
 
         let outcomes = round.outcomes_with(record);
         // Each node that confirmed has a lineage, which identifies the period since it last lost data.
@@ -217,4 +218,9 @@ fn swap_error(quorum: &Quorum, outcomes: &[NodeOutcome]) -> DetachError {
 
 fn all_replied(outcomes: &[NodeOutcome]) -> Option<()> {
     Tally::of(outcomes).is_complete().then_some(())
+}
+
+fn quorum_or_all_replied(outcomes: &[NodeOutcome]) -> Option<()> {
+    let confirmations = outcomes.iter().filter(|outcome| outcome.is_done()).count();
+    if confirmations >= quorum(outcomes.len()) { Some(()) } else { all_replied(outcomes) }
 }

@@ -158,3 +158,18 @@ async fn locks_and_tickets_work_unprotected_if_scripts_cannot_call_time() {
     );
     assert_eq!(diagnosis.missing_permissions, [""; 0]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn administration_uses_the_mirror_before_the_first_inspection() {
+    let server = cache(100);
+    let locker = builder(server.url()).connect().await.unwrap();
+    let lazy = || builder(server.url()).connect_lazy().unwrap();
+    for _ in 0..5 {
+        let _outcome = locker.once("job", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
+        server.del("quorumlock:done:job");
+        assert_eq!(lazy().completions().await.unwrap(), ["job"]);
+        assert!(lazy().delete_completion("job").await.unwrap());
+        assert_eq!(locker.completion_ttl("job").await, Ok(None));
+        assert!(!lazy().diagnose().await[0].problems.concat().contains("evict"));
+    }
+}

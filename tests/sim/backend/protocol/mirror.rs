@@ -10,9 +10,7 @@ use quorumlock::{
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    fixture::{
-        connect, connect_with, new_cluster, new_fleet, patient, process_with, seeded_cluster,
-    },
+    fixture::{connect, connect_with, new_cluster, patient, process_with, seeded_cluster},
     support::timing::{HOUR, MS, SECS},
 };
 
@@ -400,18 +398,4 @@ async fn record_that_is_older_than_the_mirror_is_protected_once_it_is_read() {
         assert_eq!(outcome, Ok(Once::AlreadyRan));
         evict_all(&cluster);
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn administration_uses_the_mirror_before_the_first_inspection() {
-    let cluster = cache();
-    let locker = connect(&cluster).await;
-    let lazy = || new_fleet().sim(&cluster).connect_lazy().unwrap();
-    let _outcome = locker.once("job", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
-    evict_all(&cluster);
-
-    assert_eq!(lazy().completions().await.unwrap(), ["job"]);
-    assert!(lazy().delete_completion("job").await.unwrap());
-    assert_eq!(locker.completion_ttl("job").await, Ok(None));
-    assert!(!lazy().diagnose().await[0].problems.concat().contains("evict"));
 }

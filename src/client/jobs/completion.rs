@@ -51,11 +51,6 @@ impl Locker {
         elapsed: Duration,
         extra_record: Option<NewRecord>,
     ) -> Result<(), Unconfirmed> {
-        // Blocking work that a shutdown has told to stop may have returned `Ok` halfway.
-        if guard.loss().is_interrupted() {
-            return Err(Unconfirmed::Record(NodeReports::new(Vec::new())));
-        }
-
         let clock = self.clock;
         let completion = Completion { key, retention, finished: clock.now(), elapsed };
         // Retries need a time limit, because a full server may keep renewing the lock but reject

@@ -12,7 +12,9 @@ use futures::{
     stream::{BoxStream, try_unfold},
 };
 
-use super::{commands::Commands, connection::RedisLink, node::RedisNode, recent::Shared};
+use super::{
+    commands::Commands, connection::RedisLink, node::RedisNode, recent::Shared, scripts::Lua,
+};
 use crate::{
     backend::{
         interface::Pending,
@@ -32,10 +34,8 @@ use crate::{
 
 /// The number of locks per script call, which blocks the server while it runs.
 const READ_BATCH: usize = 250;
-static READ_LOCKS: LazyLock<String> =
-    LazyLock::new(|| assemble(include_str!("lua/read_locks.lua")));
-static REVOKE: LazyLock<String> = LazyLock::new(|| assemble(include_str!("lua/revoke.lua")));
-const WAKE: &str = include_str!("lua/wake.lua");
+static READ_LOCKS: LazyLock<String> = LazyLock::new(|| assemble(Lua::ReadLocks.source()));
+static REVOKE: LazyLock<String> = LazyLock::new(|| assemble(Lua::Revoke.source()));
 
 /// A lock's key on one node.
 pub(crate) struct StoredLock {
@@ -177,7 +177,7 @@ impl RedisNode {
                 let args: Vec<_> = ["delete"].into_iter().chain(expected).collect();
                 commands.on_mirror(&[mirror, key], &args).await?
             } else if let Some(value) = expected {
-                commands.eval(include_str!("lua/delete.lua"), key, &[value]).await?
+                commands.eval(Lua::Delete.source(), key, &[value]).await?
             } else {
                 commands.send("DEL", &[key.as_str()]).await?
             };
@@ -191,7 +191,7 @@ impl RedisNode {
             let connection = self.recent.get(self.settings.clock.now());
             // After a failure, the waiter finds the lock free at its next poll.
             if let Ok(commands) = self.open_shared(&connection).await {
-                commands.eval(WAKE, queue, &[]).await.ok();
+                commands.eval(Lua::Wake.source(), queue, &[]).await.ok();
             }
         })
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{commands::Commands, node::RedisNode};
+use super::{commands::Commands, node::RedisNode, scripts::Lua};
 use crate::{
     backend::redis::protocol::{FleetKeys, Inspection, Marker, acl, server_info::info_field},
     types::{Diagnosis, ErrorCode, NodeFailure},
@@ -68,7 +68,7 @@ impl Commands {
         keys: &FleetKeys,
     ) -> Result<String, NodeFailure> {
         let needs = if server.needs_mirror(keys) { "mirror" } else { "" };
-        let script = [include_str!("lua/permissions.lua"), "1", keys.marker.as_str(), needs];
+        let script = [Lua::Permissions.source(), "1", keys.marker.as_str(), needs];
         match self.send("EVAL", &script).await {
             Ok(reply) => Ok(reply.to_text().unwrap_or_default()),
             Err(failure) if failure.is_forbidden_key() => Ok(format!("~{}*", keys.prefix.as_str())),

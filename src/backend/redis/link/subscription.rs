@@ -9,7 +9,7 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use super::{commands::Commands, write_refusal};
+use super::{commands::Commands, scripts::Lua, write_refusal};
 use crate::{
     backend::redis::{safety::decode::mismatched_reply, wire::failure::is_transient},
     runtime::{Mutex, MutexGuard},
@@ -24,8 +24,6 @@ const POSTPONE_FOR: Duration = Duration::from_secs(4);
 /// This many consecutive failures count as a refusal: a proxy may close the connection instead of
 /// sending an error.
 const MAX_FAILURES: u32 = 3;
-
-const MAY_SUBSCRIBE: &str = include_str!("lua/may_subscribe.lua");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -67,7 +65,7 @@ impl Subscription {
         }
 
         // The script checks the ACL permissions. It ignores `marker`, but `eval` takes a key.
-        let reply = match commands.eval(MAY_SUBSCRIBE, marker, &[channel]).await {
+        let reply = match commands.eval(Lua::MaySubscribe.source(), marker, &[channel]).await {
             // The ACL denies access to the `marker` key. The caller checks and reports that separately.
             Err(failure) if failure.is_forbidden_key() => return Ok(()),
             reply => reply?,

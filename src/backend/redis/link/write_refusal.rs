@@ -5,7 +5,7 @@
 //! a key that never exists. The server checks it like an acquisition's `SET`, but stores and replicates nothing.
 //! A Cluster node redirects it while the slot is migrating, when it also refuses to create keys.
 
-use super::commands::Commands;
+use super::{commands::Commands, scripts::Lua};
 use crate::{
     backend::redis::{
         protocol::{FleetKeys, Inspection, server_info::info_field},
@@ -73,7 +73,7 @@ impl Commands {
             return Ok(None);
         }
 
-        match self.eval(include_str!("lua/probe_write.lua"), &unused_key(keys), &[]).await {
+        match self.eval(Lua::ProbeWrite.source(), &unused_key(keys), &[]).await {
             Ok(_) => Ok(None),
             Err(ref failure @ NodeFailure::Rejected { ref message }) => {
                 let why = explain(failure);

@@ -62,9 +62,9 @@ async fn call_after_a_release_is_not_skipped_by_an_earlier_refusal() {
     let held = connect(&cluster).await.acquire("r").await.unwrap();
     let _crowd = crowd(&locker);
 
-    // A try takes two round trips, and the second reply is on its way back during the release.
+    // The refusal is on its way back during the release.
     let later = async {
-        sleep(FIRST_TAKEOVER + MS(ROUND_TRIP + ROUND_TRIP / 2 + 1)).await;
+        sleep(FIRST_TAKEOVER + MS(ROUND_TRIP / 2 + 1)).await;
         held.release().await.unwrap();
         locker.try_run("r", succeed).await
     };
@@ -115,7 +115,7 @@ async fn cancelled_calls_do_not_starve_a_patient_one() {
     let _held = connect(&cluster).await.acquire("r").await.unwrap();
     let impatient = join_all((0..1_000).map(async |number| {
         sleep(MS(2 * number)).await;
-        timeout(MS(ROUND_TRIP + 5), locker.try_run("r", succeed)).await
+        timeout(MS(ROUND_TRIP - 5), locker.try_run("r", succeed)).await
     }));
     let (_, (result, took)) = join(impatient, timed(try_after(MS(101), &locker))).await;
     assert!(result == Ok(None) && took < MS(400), "{result:?} after {took:?}");

@@ -463,3 +463,18 @@ async fn shutdown_stops_every_reader_of_a_name() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn reader_that_joins_after_the_clock_is_set_back_excludes_writers() {
+    let (cluster, readers, writer) = two_clients(1).await;
+    let first = readers.acquire_shared("r").await.unwrap();
+    let second = readers.acquire_shared("r").await.unwrap();
+
+    cluster.jump_clock(0, -60_000);
+    let last = readers.acquire_shared("r").await.unwrap();
+    first.release().await.unwrap();
+    second.release().await.unwrap();
+
+    assert!(writer.try_acquire("r").await.unwrap_err().is_contended());
+    last.release().await.unwrap();
+}

@@ -369,6 +369,6 @@ async fn detach_does_not_wait_long_for_a_frozen_minority() {
             cluster.freeze(0);
         };
         let (ticket, ()) = tokio::join!(timeout(MS(500), guard.detach(HOUR)), freeze);
-        ticket.unwrap().unwrap();
+        assert_matches!(ticket, Ok(Ok(_)), "frozen after {frozen_after:?}");
     }
 }

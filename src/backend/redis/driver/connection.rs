@@ -20,7 +20,7 @@ use crate::{
     types::NodeFailure,
 };
 
-#[expect(clippy::large_enum_variant, reason = "each driver has one, which is usually open")]
+#[allow(clippy::large_enum_variant, reason = "each driver has one, which is usually open")]
 pub(super) enum Connection {
     Connecting {
         attempt: BoxFuture<'static, Result<RedisLink, NodeFailure>>,

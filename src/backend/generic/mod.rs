@@ -10,7 +10,7 @@
 //!    of the two can apply, so the client never has to wait for the outcome ([`claim`]).
 //! 4. Job records are separate entries, which the holder writes before it releases ([`records`]).
 //! 5. One client per minute deletes the expired entries ([`monitor`]).
-//! 6. Repeated attempts, releases and probes share a growing pause ([`outage`]).
+//! 6. Repeated attempts, releases and probes share a growing [pause](super::leased::outage).
 //!
 //! A lock expires one TTL after the last write to its entry. Either the store reports the entry's
 //! age, or the client measures how long the version stays unchanged. Neither measurement can exceed

@@ -12,9 +12,7 @@ use futures::{
     stream::{BoxStream, try_unfold},
 };
 
-use super::{
-    commands::Commands, connection::RedisLink, node::RedisNode, recent::Shared, scripts::Lua,
-};
+use super::{commands::Commands, connection::RedisLink, lua::Lua, node::RedisNode, recent::Shared};
 use crate::{
     backend::{
         interface::Pending,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{commands::Commands, node::RedisNode, scripts::Lua};
+use super::{commands::Commands, lua::Lua, node::RedisNode};
 use crate::{
     backend::redis::protocol::{FleetKeys, Inspection, Marker, acl, server_info::info_field},
     types::{Diagnosis, ErrorCode, NodeFailure},

@@ -5,6 +5,7 @@
 //!
 //! Real and simulated servers differ only in their [`Dialer`], so the simulation runs all of this code.
 
+mod lua;
 mod forbidden;
 mod commands;
 pub(crate) mod write_refusal;

@@ -15,33 +15,6 @@ use crate::{
     types::{Key, NodeFailure},
 };
 
-/// The scripts of inspections and operators. The others are in [`script`](crate::backend::redis::protocol::script).
-#[derive(Clone, Copy)]
-pub(super) enum Lua {
-    Delete,
-    MaySubscribe,
-    Permissions,
-    ProbeWrite,
-    ReadLocks,
-    Revoke,
-    Wake,
-}
-
-impl Lua {
-    /// Returns the file, without its includes.
-    pub(super) fn source(self) -> &'static str {
-        match self {
-            Self::Delete => include_str!("lua/delete.lua"),
-            Self::MaySubscribe => include_str!("lua/may_subscribe.lua"),
-            Self::Permissions => include_str!("lua/permissions.lua"),
-            Self::ProbeWrite => include_str!("lua/probe_write.lua"),
-            Self::ReadLocks => include_str!("lua/read_locks.lua"),
-            Self::Revoke => include_str!("lua/revoke.lua"),
-            Self::Wake => include_str!("lua/wake.lua"),
-        }
-    }
-}
-
 impl Commands {
     /// Runs a script, and loads it if the server has not cached it. Proxies need a key even if the
     /// script uses none.

@@ -9,7 +9,7 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use super::{commands::Commands, scripts::Lua, write_refusal};
+use super::{commands::Commands, lua::Lua, write_refusal};
 use crate::{
     backend::redis::{safety::decode::mismatched_reply, wire::failure::is_transient},
     runtime::{Mutex, MutexGuard},

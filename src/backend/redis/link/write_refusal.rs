@@ -5,7 +5,7 @@
 //! a key that never exists. The server checks it like an acquisition's `SET`, but stores and replicates nothing.
 //! A Cluster node redirects it while the slot is migrating, when it also refuses to create keys.
 
-use super::{commands::Commands, scripts::Lua};
+use super::{commands::Commands, lua::Lua};
 use crate::{
     backend::redis::{
         protocol::{FleetKeys, Inspection, server_info::info_field},

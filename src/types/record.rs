@@ -18,8 +18,8 @@
 //! record without a deadline is valid for as long as its key exists.
 //!
 //! In a `job` record, the time is that of the latest occurrence that was started or skipped, or
-//! `-`, and the third field counts its starts. The revision and the form-encoded details exist
-//! since 0.1.3; older clients ignore and overwrite them. `pause` and `trigger` records have the
+//! `-`, and the third field counts its starts. A stored record can lack the revision and the
+//! form-encoded details. `pause` and `trigger` records have the
 //! same layout. `history/format.rs` lists the details.
 //!
 //! A removal overwrites a job's three records instead of deleting them, so that no outdated copy

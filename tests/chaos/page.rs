@@ -18,7 +18,7 @@ const CAUSES: [(Excuse, &str); 6] = [
     (Excuse::ClockJump, "A server's clock jumped forward, which expired the lock early"),
     (
         Excuse::DeletedFile,
-        "An operator deleted an SQLite file, and a client of 0.2.0 created it again",
+        "An operator deleted an SQLite file, and a client of the previous release created it again",
     ),
     (
         Excuse::UndetectedLoss,
@@ -26,7 +26,7 @@ const CAUSES: [(Excuse, &str); 6] = [
     ),
     (
         Excuse::PausedLeader,
-        "A paused etcd leader revoked a lease that a client of 0.2.0 had renewed",
+        "A paused etcd leader revoked a lease that a client of the previous release had renewed",
     ),
     (
         Excuse::LaggingAddress,

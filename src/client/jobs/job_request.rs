@@ -121,7 +121,7 @@ impl JobRequest {
         self.revision < other.revision
     }
 
-    /// When a pause record was written. Version 0.1.3 does not stamp its revisions.
+    /// When a pause record was written. A stored revision can be a counter instead of a timestamp.
     fn written_at(self) -> u64 {
         self.revision.max(self.unix_ms)
     }
@@ -149,8 +149,8 @@ impl KnownPause {
 
         if stored != known && supersedes_known {
             // If the servers had lost the pause, `resume` kept the time of the older record, so the
-            // occurrences during the pause would become due. Date the resumption by its revision, a
-            // timestamp since 0.1.4.
+            // occurrences during the pause would become due. Date the resumption by its revision,
+            // which is normally a timestamp.
             let is_resumption = known.is_open() && !stored.is_open();
             let has_missed_pause = is_resumption && stored.unix_ms < known.unix_ms;
             if has_missed_pause {
@@ -220,7 +220,7 @@ mod tests {
             (paused, "2500 closed=2500", "2500 closed=2500"),
             // The resumption followed the loss.
             (paused, "2500 closed=0", "2501 closed=2500"),
-            // Version 0.1.3 counts from the stored revision.
+            // Revisions that are counters.
             ("1000 closed=1000", "1 opened=2500", "1 opened=2500"),
             ("1 opened=1000", "2 closed=1001", "2 closed=1001"),
             // The clock was ahead.

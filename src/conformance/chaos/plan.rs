@@ -21,7 +21,7 @@ pub enum Setting {
     TrustDurability,
     /// The launcher passes the store a pool.
     FromPool,
-    /// The deployment gives some clients the ACL permissions of version 0.1.2.
+    /// The deployment gives some clients no ACL permissions for hashes.
     NarrowAcl,
 }
 

@@ -89,7 +89,7 @@ fn method(data: &Dataset, runs: &[Run]) -> String {
         "These results cover {measured} of the {all} scenarios of `benches/run`, and took \
          {minutes:.0} minutes in Cargo's default release profile. Except for contending clients, \
          they use a multi-threaded runtime. `{FILE}` lists the alternating rounds. The command prints \
-         further tables, such as bursts, instruction counts and a comparison with the previous release."
+         further tables, such as readers, round trips, bursts, instruction counts and a comparison with the previous release."
     );
     if !repeated.is_empty() {
         let names = Vec::from_iter(repeated).join(", ");

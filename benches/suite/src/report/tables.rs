@@ -112,6 +112,24 @@ pub const PUBLISHED: &[Table] = &[
     },
     Table {
         scenarios: &[readers::NAME],
+        title: "Overlapping readers",
+        about: "`run_shared` on one lock that other readers keep holding, against `run` on new names, \
+             with one Redis server on loopback. The server rewrites the list of readers whenever one \
+             enters or leaves, and a batch cannot contain the same lock twice. Each reader has an \
+             identity of 20 bytes, and the figures exclude renewals.",
+        columns: &[
+            Named("`run_shared`, pairs/s", PAIRS, overlap::SUBJECT),
+            Ratio("× `run`", PAIRS, overlap::SUBJECT, OURS),
+            Named("server CPU per pair", SERVER_CPU, overlap::SUBJECT),
+            Ratio("server CPU × `run`", SERVER_CPU, overlap::SUBJECT, OURS),
+        ],
+    },
+];
+
+/// The tables that a run only prints.
+pub const PRINTED: &[Table] = &[
+    Table {
+        scenarios: &[readers::NAME],
         title: "Readers",
         about: "`run_shared` and `run` on new names, on loopback. The SQL servers commit durably.",
         columns: &[
@@ -132,20 +150,6 @@ pub const PUBLISHED: &[Table] = &[
         ],
     },
     Table {
-        scenarios: &[readers::NAME],
-        title: "Overlapping readers",
-        about: "`run_shared` on one lock that other readers keep holding, against `run` on new names, \
-             with one Redis server on loopback. The server rewrites the list of readers whenever one \
-             enters or leaves, and a batch cannot contain the same lock twice. Each reader has an \
-             identity of 20 bytes, and the figures exclude renewals.",
-        columns: &[
-            Named("`run_shared`, pairs/s", PAIRS, overlap::SUBJECT),
-            Ratio("× `run`", PAIRS, overlap::SUBJECT, OURS),
-            Named("server CPU per pair", SERVER_CPU, overlap::SUBJECT),
-            Ratio("server CPU × `run`", SERVER_CPU, overlap::SUBJECT, OURS),
-        ],
-    },
-    Table {
         scenarios: &[round_trips::NAME],
         title: "Round trips per call",
         about: "free locks on one Redis server, timed with a round trip of 40 ms. The figures exclude \
@@ -153,10 +157,6 @@ pub const PUBLISHED: &[Table] = &[
              before its first lock, so keep one client per process.",
         columns: &[Named("quorumlock", ROUND_TRIPS, OURS), Named("rslock", ROUND_TRIPS, RSLOCK)],
     },
-];
-
-/// The tables that a run only prints.
-pub const PRINTED: &[Table] = &[
     Table {
         scenarios: &[latency::NAME],
         title: "One task on loopback",

@@ -1,7 +1,6 @@
 //! Names the event that may have cost a node its locks, for the log. No verdict depends on this.
 //!
-//! A node's *marker* records whether it is admitted to vote or waiting in quarantine. A `run_id` identifies a
-//! server process, and a `failover_epoch` is the failover epoch of a Sentinel or Cluster master.
+//! A `run_id` identifies a server process, and a `failover_epoch` numbers the failovers of Sentinel or a Cluster.
 
 use crate::backend::redis::{protocol::MarkState, safety::admission::Observation};
 

@@ -4,7 +4,7 @@
 //! *resumes* it by presenting the *ticket* with that ID. `tickets.lua` describes the ID and the swaps.
 //! The undo of a failed attempt stays pending like a release.
 //!
-//! A node's *marker* records its admission to vote. The start of the marker's ID is the *lineage*, which
+//! The start of a node's marker ID is the *lineage*, which
 //! identifies a period in which the node has lost no data. A ticket records the lineage of each node that
 //! confirmed the ticket within the validity of its vote. A node may only resume the ticket while it still
 //! has that lineage.

@@ -1,8 +1,7 @@
 //! Administrative operations on a server. They bypass the driver, so they work without admission or a
 //! quorum. They have their own connections, so a long scan cannot delay a renewal.
 //!
-//! The *marker* is the key that records a server's admission to voting. The *mirror* is a hash from
-//! which a server restores evicted keys.
+//! The *mirror* is a hash from which a server restores evicted keys.
 
 use std::{collections::BTreeSet, sync::LazyLock, time::Duration};
 

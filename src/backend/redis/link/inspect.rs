@@ -1,9 +1,7 @@
 //! Inspects a server and writes its marker.
 //!
-//! The *marker* is the key that records a server's admission to voting. A server that may have lost
-//! locks is first *quarantined* until they would have expired. The marker's *floor* is a lower bound
-//! on the fencing tokens that the server issues afterwards. The *mirror* is a hash from which a server
-//! restores evicted keys.
+//! The marker's *floor* is a lower bound on the fencing tokens that the server issues after a quarantine.
+//! The *mirror* is a hash from which a server restores evicted keys.
 
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 //! Besides its own key, a lock has a fencing *counter* and a *queue* of waiters. All locks on a server
 //! share the [`FleetKeys`]:
 //!
-//! - The *marker* records the server's admission to voting. A request can name the marker ID it expects.
+//! - A request can name the marker ID that it expects.
 //! - The *max* is an upper bound on the fencing tokens issued.
 //! - The *mirror* is a hash from which evicted keys are restored. Only servers that can evict need it.
 

@@ -5,12 +5,12 @@
 //! | Detail | Value, with times in Unix milliseconds |
 //! |---|---|
 //! | `schedule` | First seen, next occurrence, and the schedule's text; repeated for up to four schedules |
-//! | `legacy` | Present until a client of 0.1.3 or later starts an occurrence |
+//! | `legacy` | Present if the record had no details, until the next occurrence starts |
 //! | `success` | The latest successful occurrence, and the time until which its completion record decides |
 //! | `run`, `error` | Start, duration, outcome and host of the latest run, and its error |
 //! | `retry` | The end of the backoff, and 1 if only another replica can retry then |
 //! | `last_attempt` | The end of a replica's pause before its last attempt; repeated for up to 16 replicas |
-//! | `removed` | Present from a removal until the next occurrence. Without a `schedule`, the job is not listed, except by 0.1.3 |
+//! | `removed` | Present from a removal until the next occurrence. Without a `schedule`, the job is not listed |
 //! | `opened`, `closed`, `withdrawn` | When a pause or trigger was requested; when it was resumed or started; when a trigger was cancelled |
 
 use std::time::{Duration, SystemTime};

@@ -361,7 +361,7 @@ impl History {
             return None;
         }
 
-        // A client older than 0.1.3 stores only the occurrence that it has started.
+        // A record without details has only the occurrence that was started.
         let at = self.latest?;
         let has_succeeded = self.success.is_some_and(|done| done.at == at);
         let outcome = if has_succeeded { JobOutcome::Succeeded } else { JobOutcome::Unknown };

@@ -43,7 +43,7 @@ fn check_entry(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
     if let Event::Returned { outcome: Outcome::Rejected(error), .. }
     | Event::Exited { error: Some(error) } = &entry.event
     {
-        // The ACL of version 0.1.2 does not permit `resume`.
+        // `resume` needs the ACL permissions for hashes.
         let is_resume = matches!(entry.event, Event::Returned { call: Call::Resume, .. });
         let lacks_permission = is_resume && facts.history.plan.setting == Setting::NarrowAcl;
         let excuse = lacks_permission.then_some(Excuse::NarrowAcl);

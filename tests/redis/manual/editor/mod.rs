@@ -1,10 +1,10 @@
-//! The Guide's editor, when a browser disconnects while its write is in flight.
+//! The manual's editor, when a browser disconnects while its write is in flight.
 
 use crate::support::{
     Proxy, Server, futures::eventually_async, manual::assert_documented, timing::LIMIT,
 };
 
-include!("guide.rs");
+include!("page.rs");
 
 /// Lets Alice's write arrive after Bob has opened the page with `open`. Returns whether it changed
 /// the page that Bob is editing.
@@ -43,11 +43,11 @@ async fn late_write_is_accepted(
 
 #[tokio::test]
 async fn editor_overwrites_an_unseen_write_unless_it_loads_with_a_token() {
-    assert_documented(include_str!("../../../../docs/guide.md"), include_str!("guide.rs"));
-    let guide = async |locker: &Locker, redis: &FenceConnection, _: &Server| {
+    assert_documented(include_str!("../../../../docs/tickets.md"), include_str!("page.rs"));
+    let documented = async |locker: &Locker, redis: &FenceConnection, _: &Server| {
         open_editor(locker, redis).await.unwrap()
     };
-    assert!(!late_write_is_accepted(guide).await);
+    assert!(!late_write_is_accepted(documented).await);
 
     let without_token = async |locker: &Locker, _: &FenceConnection, server: &Server| {
         let guard = locker.try_acquire("page:7").await.unwrap();

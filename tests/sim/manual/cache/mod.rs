@@ -1,4 +1,4 @@
-//! The Guide's cache, which one caller fills, and which works without the lock during an outage.
+//! The manual's cache, which one caller fills, and which works without the lock during an outage.
 
 use std::{
     cell::{Cell, RefCell},
@@ -31,7 +31,7 @@ async fn build_and_cache() -> String {
     "report".to_owned()
 }
 
-include!("guide.rs");
+include!("page.rs");
 
 /// Makes more calls on each replica than it queues on the servers, and expects the report from all.
 async fn assert_all_succeed(replicas: &[Locker]) {
@@ -46,8 +46,8 @@ async fn assert_all_succeed(replicas: &[Locker]) {
 }
 
 #[test]
-fn guide_contains_the_tested_cache() {
-    assert!(include_str!("../../../../docs/guide.md").contains(include_str!("guide.rs")));
+fn manual_contains_the_tested_cache() {
+    assert!(include_str!("../../../../docs/cache.md").contains(include_str!("page.rs")));
 }
 
 #[tokio::test(start_paused = true)]

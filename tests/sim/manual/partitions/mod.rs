@@ -1,4 +1,4 @@
-//! The Guide's consumer, beside a replica that crashes, or whose batches fail or hang.
+//! The manual's consumer, beside a replica that crashes, or whose batches fail or hang.
 
 use std::{
     cell::{Cell, RefCell},
@@ -43,9 +43,9 @@ async fn consume_batch(partition: usize, _token: FencingToken) -> io::Result<()>
     Ok(())
 }
 
-include!("guide.rs");
+include!("page.rs");
 
-/// The Guide's consumer, except that it has no timeout, and retries errors itself.
+/// The manual's consumer, except that it has no timeout, and retries errors itself.
 async fn consume_and_retry(locker: &Locker) -> Result<(), LeadError> {
     locker
         .lead_partitions_until(
@@ -81,8 +81,8 @@ async fn consumed_beside(cluster: &SimCluster, other: impl Future) -> usize {
 }
 
 #[test]
-fn guide_contains_the_tested_consumer() {
-    assert_documented(include_str!("../../../../docs/guide.md"), include_str!("guide.rs"));
+fn manual_contains_the_tested_consumer() {
+    assert_documented(include_str!("../../../../docs/partitions.md"), include_str!("page.rs"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,6 @@
 //! Retries a completed lock request, or delivers its outcome.
 //!
-//! A node's *marker* records its admission to vote. An *inspection* reads the marker and the server's state.
+//! An *inspection* reads the node's marker and the server's state.
 
 use super::{REPLY_TIMEOUT, Worker};
 use crate::{

@@ -1,6 +1,6 @@
 -- Makes the first live waiter of the queue KEYS[1] repeat its request. Returns the number of woken waiters.
 -- A hand-off would be a vote, which requires an admitted client. The message has the form of one, but for request 0,
--- which no waiter sends, so earlier releases ignore it. lock.lua describes the entries.
+-- which no waiter sends, so none takes it for a vote. lock.lua describes the entries.
 local OWNER_ID_LENGTH = 32
 local WAITER_TIMEOUT_S = 5
 

@@ -202,7 +202,8 @@ impl Replicated {
         let dump = self.primary().dump(&[]);
         stage.wait().await;
         let restore = async {
-            let _fault = stage.begin(&[0], &[Effect::Quarantine, Effect::LostRecords]);
+            let effects = [Effect::Quarantine, Effect::LostLocks, Effect::LostRecords];
+            let _fault = stage.begin(&[0], &effects);
             self.primary().load(&dump);
         };
         stage.without_clients(restore).await;

@@ -16,7 +16,7 @@ enum OldMaster {
 fn assert_verdicts(tests: [Verify; 2], old_master: OldMaster) {
     for mut test in tests {
         if old_master == OldMaster::Stops {
-            test.wait_for(&["quarantined", ": voting", AVAILABLE]);
+            test.wait_for(&["quarantined", ": voting"]);
             test.finish(PASSED);
             continue;
         }

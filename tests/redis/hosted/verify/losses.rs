@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{AVAILABLE, INCONCLUSIVE, PASSED, Verify};
+use super::{INCONCLUSIVE, PASSED, Verify};
 use crate::support::{Server, eventually, timing::MINUTE};
 
 /// Returns the completion records of one-off jobs. The clients request each job for three TTLs.
@@ -63,7 +63,7 @@ fn observed_data_loss_explains_a_repeated_job() {
     let flushed = records(&server);
     server.ok(&["FLUSHALL"]);
     eventually("a repeated job", MINUTE, || !records(&server).is_disjoint(&flushed));
-    test.wait_for(&["quarantined", ": voting", AVAILABLE]);
+    test.wait_for(&["quarantined", ": voting"]);
 
     assert!(test.finish_json(PASSED)["tolerated"]["repeated_jobs"].as_u64() > Some(0));
 }

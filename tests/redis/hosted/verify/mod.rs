@@ -67,9 +67,21 @@ impl Verify {
         kill_process(Pid::from_child(&self.process), signal).unwrap();
     }
 
+    /// Waits for a progress line that is newer than this call, and reports no outage.
+    #[track_caller]
+    fn wait_until_available(&self) {
+        let count = || self.read("log").matches(AVAILABLE).count();
+        let earlier = count();
+        eventually("a new report of availability", MINUTE, || count() > earlier);
+    }
+
     /// Ends the test, checks its exit status, and returns its report.
     #[track_caller]
     fn finish(&mut self, status: i32) -> String {
+        // A starved process has outages at any time, and one at the end would be inconclusive.
+        if status == PASSED {
+            self.wait_until_available();
+        }
         self.signal(Signal::INT);
         assert_eq!(self.process.wait().unwrap().code(), Some(status));
         self.read("report")

@@ -86,7 +86,7 @@ fn empty_replacement_of_a_local_server_causes_an_outage_but_no_overlap() {
 
     address.retarget(empty.port());
     old.kill();
-    test.wait_for(&["quarantined", AVAILABLE]);
+    test.wait_for(&["quarantined"]);
 
     test.finish(PASSED);
 }

@@ -70,13 +70,14 @@ impl Class {
         !matches!(self, Self::Record | Self::Renew)
     }
 
-    /// Grants that a full cluster refuses must not take the turns of releases and waiters, and attempts
-    /// that are always denied must not take those of any request.
+    /// Neither grants that a full cluster refuses, nor attempts that are always denied, may take the
+    /// turns of other requests.
     pub(super) const fn retry_kind(self) -> RetryKind {
         match self {
             Self::Release => RetryKind::Release,
             Self::Wait => RetryKind::Wait,
-            Self::Grant | Self::Acquire | Self::Record | Self::Renew => RetryKind::Round,
+            Self::Grant => RetryKind::Grant,
+            Self::Acquire | Self::Record | Self::Renew => RetryKind::Round,
         }
     }
 
@@ -360,4 +361,23 @@ pub(super) fn found(response: &TxnResponse) -> impl Iterator<Item = KeyValue> + 
         TxnOpResponse::Get(mut found) => found.take_kvs(),
         TxnOpResponse::Put(_) | TxnOpResponse::Delete(_) | TxnOpResponse::Txn(_) => Vec::new(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::{Clock, RandomSource};
+
+    #[tokio::test(start_paused = true)]
+    async fn refused_grants_take_no_turn_of_another_request() {
+        let retries = Retries::new(Clock::Tokio, RandomSource::System);
+        let has_turn = async |class: Class| retries.turn(class.retry_kind(), Duration::ZERO).await;
+
+        retries.record_failure();
+        assert!(has_turn(Class::Grant).await);
+        assert!(!has_turn(Class::Grant).await);
+        for class in [Class::Acquire, Class::Release, Class::Wait] {
+            assert!(has_turn(class).await);
+        }
+    }
 }

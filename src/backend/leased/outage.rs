@@ -2,7 +2,8 @@
 //!
 //! Each operation pauses for a fifth of the time for which it has been failing. While the backend as a
 //! whole is failing, each [`RetryKind`] also admits only one operation per pause, so the load does not
-//! depend on the number of callers. Errors of one key therefore do not hold up other keys.
+//! depend on the number of callers. Any successful write ends that, so errors of one key do not hold up
+//! the keys that work.
 
 use std::{mem, time::Duration};
 
@@ -26,6 +27,9 @@ pub(crate) enum RetryKind {
         expect(dead_code, reason = "other waiters repeat their attempt")
     )]
     Wait,
+    /// The request for a lease, which a full cluster refuses while it still serves reads.
+    #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "only etcd grants leases"))]
+    Grant,
     /// Another request that every member of a cluster has failed.
     #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "only etcd has members"))]
     Round,
@@ -56,6 +60,7 @@ pub(super) struct Outage {
     next_release: Moment,
     next_probe: Moment,
     next_wait: Moment,
+    next_grant: Moment,
     next_round: Moment,
     /// Set by a shutdown, whose requests never wait.
     is_ignored: bool,
@@ -109,6 +114,7 @@ impl Outage {
             RetryKind::Release => &mut self.next_release,
             RetryKind::Probe => &mut self.next_probe,
             RetryKind::Wait => &mut self.next_wait,
+            RetryKind::Grant => &mut self.next_grant,
             RetryKind::Round => &mut self.next_round,
         };
 

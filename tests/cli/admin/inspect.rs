@@ -122,7 +122,10 @@ fn doctor_suggests_a_fix_for_each_fault() {
         assert!(printed.lines().any(is_it), "{what}:\n{printed}");
     };
     about(&fleet[0], "CONFIG SET maxmemory-policy noeviction");
-    about(&fleet[1], "+client|kill +zadd");
+    // Redis 6 cannot check permissions.
+    if fleet[1].is_at_least(7) {
+        about(&fleet[1], "+client|kill +zadd");
+    }
     about(&fleet[2], "cannot be reached (Connection refused)");
 }
 

@@ -368,6 +368,10 @@ fn only_stale_tokens_are_rejected() {
 async fn on_a_cluster_a_fence_serves_the_keys_of_its_slot_and_no_others() {
     let server =
         Server::with_args(&["--cluster-enabled", "yes", "--cluster-announce-ip", "127.0.0.1"]);
+    // Redis 6 lacks `ADDSLOTSRANGE`.
+    if !server.is_at_least(7) {
+        return;
+    }
     server.command(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
     let is_up = || {
         let info = server.command(&["CLUSTER", "INFO"]).into_text().unwrap();

@@ -75,7 +75,10 @@ async fn scripts_write_nothing_without_keys() {
         provider.set_quirks(&REFUSES_LOADS);
         let client = connect(&provider).await;
         assert!(client.is_ready(), "{:?}", client.nodes());
-        assert_eq!(writes(), before, "{policy}");
+        // Redis 6 can only check the permissions for the mirror by writing a field.
+        if server.is_at_least(7) {
+            assert_eq!(writes(), before, "{policy}");
+        }
         lock_and_release(&client).await;
     }
 }

@@ -69,7 +69,10 @@ async fn an_acquire_that_arrives_after_its_release_is_never_executed() {
     }
     for server in &fleet {
         assert_eq!(server.grants(), 0, "nothing was set, ever");
-        assert!(server.calls("client|kill") > 0, "the old connection was closed first");
+        // Redis 6 does not count subcommands.
+        if server.is_at_least(7) {
+            assert!(server.calls("client|kill") > 0, "the old connection was closed first");
+        }
     }
 }
 
@@ -89,7 +92,10 @@ async fn node_frozen_past_the_connection_timeout_keeps_no_key() {
     all_are_back_and_clean(&locker, &fleet, LIMIT);
     for server in [&fleet[0], &fleet[1]] {
         assert_eq!(server.grants(), server.calls("del"), "every key was released");
-        assert!(server.calls("client|kill") > 0, "the old connection was closed first");
+        // Redis 6 does not count subcommands.
+        if server.is_at_least(7) {
+            assert!(server.calls("client|kill") > 0, "the old connection was closed first");
+        }
     }
     locker.try_acquire("r").await.unwrap().release().await.unwrap();
     wait_until_clean(&locker, &fleet, LIMIT);

@@ -150,6 +150,11 @@ async fn local_waiters_acquire_in_order_with_two_operations_each() {
         timeout(CAP, task).await.unwrap().unwrap();
     }
     assert_eq!(*acquired.lock().unwrap(), (0..WAITERS).collect::<Vec<_>>());
+
+    // On Redis 6, each waiter also calls `ZPOPMIN` to check its permission.
+    if !fleet[0].is_at_least(7) {
+        return;
+    }
     let handed_over = grants() - before;
     assert!(handed_over < 3 * 165, "{handed_over} for {WAITERS}"); // a tenth more than needed
 }
@@ -229,6 +234,11 @@ async fn waiter_polls_and_warns_without_queue_permissions() {
     let warnings = Logs::default();
     let _log = warnings.capture_warnings();
     acquires_within(PROMPTLY, &fleet, &NEW).await;
+
+    // Redis 6 cannot list the missing permissions.
+    if !fleet[0].is_at_least(7) {
+        return;
+    }
     let messages = warnings.messages();
     let named = "TIME, ZADD, ZPOPMIN, ZREMRANGEBYLEX";
     assert!(messages.iter().any(|warning| warning.contains(named)), "{messages:?}");

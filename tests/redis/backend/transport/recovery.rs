@@ -146,6 +146,10 @@ async fn resp2_fallback_applies_to_one_connection() {
 #[tokio::test]
 async fn refused_client_kill_does_not_disable_client_id() {
     let server = Server::start();
+    // Redis 6 cannot deny a subcommand.
+    if !server.is_at_least(7) {
+        return;
+    }
     let node = node(&user_url(&server, "app", &["-client|kill"]));
     let stale = node.connect(&[]).await.unwrap();
     assert!(!node.connect(&[stale.id().clone()]).await.unwrap().has_ended_stale());
@@ -155,6 +159,10 @@ async fn refused_client_kill_does_not_disable_client_id() {
 #[tokio::test]
 async fn refused_command_is_retried_after_the_refusal_expires() {
     let server = Server::start();
+    // Redis 6 cannot deny a subcommand.
+    if !server.is_at_least(7) {
+        return;
+    }
     let node = node(&user_url(&server, "app", &["-client|id"]));
     assert_eq!(node.connect(&[]).await.unwrap().id().client_id, None);
     set_user(&server, "app", &["+client|id"]);
@@ -204,6 +212,10 @@ async fn server_at_its_client_limit_is_retryable() {
 
 #[tokio::test]
 async fn connect_succeeds_while_the_server_loads_its_dataset() {
+    // Redis 6 lacks `enable-debug-command`.
+    if !Server::start().is_at_least(7) {
+        return;
+    }
     let args = "--enable-debug-command local --rdbcompression no --key-load-delay 5000 \
         --loading-process-events-interval-bytes 1024";
     for (server, url) in servers(&args.split_whitespace().collect::<Vec<&str>>()) {

@@ -161,6 +161,10 @@ async fn new_client_reaches_the_other_masters_while_any_one_is_down() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn foreign_cluster_at_a_dead_masters_address_is_not_written_to() {
+    // Redis 6 lacks `cluster-port`.
+    if !Server::start().is_at_least(7) {
+        return;
+    }
     // With a different bus port, our nodes cannot detect the new ID and keep listing the address.
     let node = Cluster::node(&["--cluster-port", &free_port().to_string()]);
     let ours = Cluster::manual(3);

@@ -61,6 +61,10 @@ async fn busy_client_leaves_a_demoted_master() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn busy_client_leaves_a_master_without_replicas() {
+    // Redis 6 exempts scripts from `min-replicas-to-write`.
+    if !Server::start().is_at_least(7) {
+        return;
+    }
     move_address(|old, _| old.ok(&["CONFIG", "SET", "min-replicas-to-write", "1"])).await;
 }
 
@@ -108,6 +112,10 @@ async fn connection_attempt_outlives_the_calls_that_time_out() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lasting_refusal_causes_no_storm_of_connections() {
     let server = Server::with_args(&["--min-replicas-to-write", "1"]);
+    // Redis 6 exempts scripts from that setting.
+    if !server.is_at_least(7) {
+        return;
+    }
     let redis = FenceConnection::new(&server.url()).unwrap().timeout(LIMIT);
     let started = Instant::now();
     for _ in 0..5 {

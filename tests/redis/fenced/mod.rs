@@ -2,5 +2,6 @@
 
 mod connection;
 mod redis_crate;
+mod shell;
 mod withdrawals;
 mod writes;

@@ -50,11 +50,17 @@ async fn recipes_exceed_their_wait_by_at_most_six_node_timeouts() {
     assert_ends_within(limit, async |locker| drop(locker.permit("r", 2).await)).await;
     assert_ends_within(limit, async |locker| drop(locker.acquire_shared("r").await)).await;
     assert_ends_within(limit, async |locker| drop(locker.acquire_fenced("r").await)).await;
-    // The acquisition and the resumption each have a wait timeout.
-    assert_ends_within(WAIT + limit, async |locker| {
+}
+
+#[tokio::test(start_paused = true)]
+async fn detach_and_resume_keep_their_limits() {
+    let detach_limit = NODE_TIMEOUT * 2 + Duration::from_secs(2);
+    let resume_limit = WAIT + NODE_TIMEOUT * 3;
+    assert_ends_within(HOUR, async |locker| {
         let Ok(guard) = locker.acquire("r").await else { return };
-        let Ok(ticket) = guard.detach(HOUR).await else { return };
-        drop(locker.resume(&ticket).await);
+        let detached = timeout(detach_limit, guard.detach(HOUR)).await.expect("a timely detach");
+        let Ok(ticket) = detached else { return };
+        drop(timeout(resume_limit, locker.resume(&ticket)).await.expect("a timely resume"));
     })
     .await;
 }

@@ -13,7 +13,6 @@ use crate::support::{
     timing::LIMIT,
 };
 
-const DEFAULT_TTL: Duration = Duration::from_secs(10);
 const LONG: Duration = Duration::from_mins(1);
 
 /// Simulates a short-lived program that locks once.
@@ -26,19 +25,6 @@ async fn program(builder: LockerBuilder) {
 
 fn ok(reply: &Reply) {
     assert_eq!(*reply, Reply::Text("OK".to_owned()));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn new_fleet_skips_quarantine_after_each_flush() {
-    let fleet = Fleet::start(3);
-    let started = Instant::now();
-    let locker = builder().nodes(fleet.urls()).connect().await.unwrap();
-    for _ in 0..5 {
-        locker.acquire("orders:42").await.unwrap().release().await.unwrap();
-        fleet.iter().for_each(|server| ok(&server.command(&["FLUSHALL"])));
-    }
-    locker.acquire("orders:42").await.unwrap().release().await.unwrap();
-    assert!(started.elapsed() < DEFAULT_TTL, "{:?}", started.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -99,6 +99,19 @@ async fn running_holder_keeps_its_lock_through_a_flush_of_data_and_scripts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_fleet_skips_the_quarantine_after_each_flush_of_all_nodes() {
+    for seed in 0..10 {
+        let cluster = seeded_cluster(3, seed);
+        let locker = connect_with(&cluster, new_fleet()).await;
+        for _ in 0..5 {
+            (0..3).for_each(|node| cluster.flush_all(node));
+            let guard = timeout(SHORT_DELAY, locker.acquire("r")).await.expect("no quarantine");
+            guard.unwrap().release().await.unwrap();
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_new_fleet_skips_the_quarantine() {
     let cases = [
         (new_fleet(), true),

@@ -19,7 +19,8 @@ async fn shell_functions_share_the_fence_of_programs() {
     let fence = Fence::of("catalog");
     assert!(PAGE.contains(&format!("`{}`", fence.key())));
     let write = |token: &str, value: &str| {
-        server.command(&["EVAL", script("fenced"), "2", fence.key(), "data", token, "SET", value]);
+        let call = ["EVAL", script("fenced"), "2", fence.key(), "data", token];
+        server.command(&[&call[..], &["SET", "data", value]].concat());
     };
     let exclude_writers = |token: &str| {
         server.command(&["EVAL", script("exclude_writers"), "1", fence.key(), token]);

@@ -26,7 +26,7 @@ pub(crate) fn faults() -> impl Iterator<Item = (&'static str, Layer)> {
 pub(crate) async fn inject(name: &str, stage: &Stage<'_>, nodes: &[usize], proxies: &[&Proxy]) {
     let each = |action: &dyn Fn(&Proxy)| proxies.iter().for_each(|proxy| action(proxy));
     let effects: &[Effect] = match name {
-        "slow network" => &[Effect::Latency],
+        "slow network" => &[Effect::Latency, Effect::LateReplies],
         "late requests" => &[Effect::Stall, Effect::Reordering],
         _ => &[Effect::Stall],
     };

@@ -19,6 +19,8 @@ pub enum Effect {
     Intermittent,
     /// Requests take longer than the node timeout, but not too long to renew a lock.
     Latency,
+    /// The nodes serve every request, and only the network delays them, so `is_ready` stays true.
+    LateReplies,
     /// The nodes start a quarantine, which also ends their tickets.
     Quarantine,
     /// The nodes may lose a held lock in a way that prevents the holder from reclaiming it.

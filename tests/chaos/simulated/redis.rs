@@ -319,7 +319,12 @@ impl Redis {
                 effects.extend([Reordering, RevivedTickets]);
             }
             "slow network" => {
-                (link.latency_ms, effects) = ((1, dice.pick(&[40, 140])), vec![Latency]);
+                link.latency_ms = (1, dice.pick(&[40, 140]));
+                effects = vec![Latency, LateReplies];
+            }
+            "late replies" => {
+                link.latency_ms = (1, dice.pick(&[600, 3_000]));
+                effects.push(LateReplies);
             }
             _ => link.latency_ms = (1, dice.pick(&[600, 3_000])),
         }

@@ -17,6 +17,7 @@ pub enum Excuse {
     NotReclaimable,
     KeyMissingElsewhere,
     Outage,
+    LateReplies,
     Quarantine,
     RevivedTicket,
     UndoneTooLate,
@@ -30,7 +31,7 @@ pub enum Excuse {
 }
 
 impl Excuse {
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 25] = [
         Self::ClockJump,
         Self::ClockSetBack,
         Self::ClockBehind,
@@ -45,6 +46,7 @@ impl Excuse {
         Self::NotReclaimable,
         Self::KeyMissingElsewhere,
         Self::Outage,
+        Self::LateReplies,
         Self::Quarantine,
         Self::RevivedTicket,
         Self::UndoneTooLate,
@@ -88,6 +90,7 @@ impl Excuse {
                 guarantees("The node had not granted the lock to this holder.")
             }
             Self::Outage => guarantees("Once faults and quarantine have ended"),
+            Self::LateReplies => guarantees("stays true while late replies keep arriving"),
             Self::Quarantine => tickets("A node that may have lost data no longer counts."),
             Self::RevivedTicket => tickets("A used ticket can become valid again after"),
             Self::UndoneTooLate => tickets("cannot roll back the unfinished call within one TTL"),

@@ -227,6 +227,13 @@ impl Faults {
         !self.leave_no_quorum(self.outages(period).filter(|span| span.affects(client)))
     }
 
+    /// Whether the client lacks a quorum at this time, but would have one if late replies counted.
+    pub(super) fn has_only_a_late_quorum(&self, client: ClientId, at: Micros) -> bool {
+        let outages = || self.outages(Period::instant(at)).filter(|span| span.affects(client));
+        let others = outages().filter(|span| !span.fault.has(Effect::LateReplies));
+        self.leave_no_quorum(outages()) && !self.leave_no_quorum(others)
+    }
+
     /// Whether the client started before any client had acquired a lock.
     fn is_first(&self, life: &Life) -> bool {
         self.lives.values().all(|other| other.ready >= life.from)

@@ -114,7 +114,13 @@ impl Disagreement {
         // A server that cannot renew or release is not ready, even if it still grants new names.
         let reports_a_stall = !is_ready && facts.faults.any(Effect::Stall, Period::instant(since));
         let is_impaired = reports_a_stall || facts.faults.any(Effect::Intermittent, period);
-        let excuse = is_impaired.then_some(Excuse::Outage);
+        let excuse = if is_impaired {
+            Some(Excuse::Outage)
+        } else if is_ready && facts.faults.has_only_a_late_quorum(client, now) {
+            Some(Excuse::LateReplies)
+        } else {
+            None
+        };
 
         let text = format!(
             "is_ready() of client {client} was {is_ready} since {}, against every probe",

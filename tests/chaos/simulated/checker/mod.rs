@@ -377,7 +377,22 @@ fn slow_network_does_not_excuse_an_unready_client() {
     let unready = (2..20).fold(script(1), |script, second| {
         script.at(second * 1_000, 1, Event::Ready(false)).probe(second * 1_000, 1, true)
     });
-    unready.fault((1_000, 30_000), &[0], &[Latency]).violates(&[Rule::Readiness]);
+    unready.fault((1_000, 30_000), &[0], &[Latency, LateReplies]).violates(&[Rule::Readiness]);
+}
+
+#[test]
+fn client_stays_ready_only_while_a_quorum_replies_late() {
+    const FAULT: (u64, u64) = (1_000, 30_000);
+    let ready = script(3).failing(2..20, true);
+    let late = ready.clone().fault(FAULT, &[0, 1], &[Stall, LateReplies]);
+    late.violates(&[]);
+    late.clone().fault(FAULT, &[2], &[Stall]).violates(&[]);
+    late.fault(FAULT, &[1, 2], &[Stall]).violates(&[Rule::Readiness]);
+    ready.clone().fault(FAULT, &[0, 1], &[Latency]).violates(&[Rule::Readiness]);
+
+    let both = [Rule::FreeLockIsGranted, Rule::Readiness];
+    ready.clone().fault(FAULT, &[0], &[Stall, LateReplies]).violates(&both);
+    ready.fault_of(2, FAULT, &[0, 1], &[Stall, LateReplies]).violates(&both);
 }
 
 #[test]

@@ -8,6 +8,9 @@ use quorumlock::conformance::chaos::{Effect, Layer, Stage};
 
 use crate::support::Proxy;
 
+/// In each direction.
+const LONGEST_DELAY_MS: u64 = 150;
+
 const NAMES: [&str; 7] = [
     "partition",
     "refused connections",
@@ -24,9 +27,31 @@ pub(crate) fn faults() -> impl Iterator<Item = (&'static str, Layer)> {
 
 /// Injects one of [`faults`] into the proxies of `nodes`.
 pub(crate) async fn inject(name: &str, stage: &Stage<'_>, nodes: &[usize], proxies: &[&Proxy]) {
+    inject_with(name, stage, nodes, proxies, &[Effect::Latency]).await;
+}
+
+/// Like [`inject`], on Redis, whose clients take the longest delay for an overload.
+pub(crate) async fn inject_into_redis(
+    name: &str,
+    stage: &Stage<'_>,
+    nodes: &[usize],
+    proxies: &[&Proxy],
+) {
+    inject_with(name, stage, nodes, proxies, &[Effect::Latency, Effect::LateReplies]).await;
+}
+
+async fn inject_with(
+    name: &str,
+    stage: &Stage<'_>,
+    nodes: &[usize],
+    proxies: &[&Proxy],
+    effects_of_longest_delay: &[Effect],
+) {
+    let delay_ms = stage.dice.pick(&[20, 60, LONGEST_DELAY_MS]);
     let each = |action: &dyn Fn(&Proxy)| proxies.iter().for_each(|proxy| action(proxy));
     let effects: &[Effect] = match name {
-        "slow network" => &[Effect::Latency, Effect::LateReplies],
+        "slow network" if delay_ms == LONGEST_DELAY_MS => effects_of_longest_delay,
+        "slow network" => &[Effect::Latency],
         "late requests" => &[Effect::Stall, Effect::Reordering],
         _ => &[Effect::Stall],
     };
@@ -38,10 +63,7 @@ pub(crate) async fn inject(name: &str, stage: &Stage<'_>, nodes: &[usize], proxi
         "silent connections" => each(&Proxy::stall_existing),
         "lost replies" => each(&Proxy::drop_replies),
         "late requests" => each(&Proxy::hold_requests),
-        "slow network" => {
-            let delay = Duration::from_millis(stage.dice.pick(&[20, 60, 150]));
-            each(&|proxy| proxy.delay(delay));
-        }
+        "slow network" => each(&|proxy| proxy.delay(Duration::from_millis(delay_ms))),
         _ => panic!("no fault is named {name}"),
     }
     if name == "late requests" {

@@ -35,7 +35,7 @@ impl LockGuard {
     /// process, and is not limited by `max_ttl`. It permits no work until it is resumed.
     /// **A server restart can end a ticket early**; [`Ticket`] lists the cases.
     ///
-    /// If too few Redis nodes reply in time, the call waits up to 2 s longer for them by default.
+    /// If too few Redis nodes vote or reply in time, the call waits up to 2 s longer for them by default.
     ///
     /// # Errors
     ///

@@ -19,7 +19,7 @@ pub enum Effect {
     Intermittent,
     /// Requests take longer than the node timeout, but not too long to renew a lock.
     Latency,
-    /// The nodes serve every request, and only the network delays them, so `is_ready` stays true.
+    /// Redis serves every request, but the network delays the replies as an overload would.
     LateReplies,
     /// The nodes start a quarantine, which also ends their tickets.
     Quarantine,

@@ -94,7 +94,7 @@ impl Replicated {
                 self.replica().restart();
                 self.attach_replica();
             }
-            _ => network::inject(name, stage, &[0], &[&self.address]).await,
+            _ => network::inject_into_redis(name, stage, &[0], &[&self.address]).await,
         }
     }
 }

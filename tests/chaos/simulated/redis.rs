@@ -319,8 +319,10 @@ impl Redis {
                 effects.extend([Reordering, RevivedTickets]);
             }
             "slow network" => {
-                link.latency_ms = (1, dice.pick(&[40, 140]));
-                effects = vec![Latency, LateReplies];
+                let slowest_ms = dice.pick(&[40, 140]);
+                link.latency_ms = (1, slowest_ms);
+                // A reply is late after a round trip of 200 ms.
+                effects = if slowest_ms > 100 { vec![Latency, LateReplies] } else { vec![Latency] };
             }
             "late replies" => {
                 link.latency_ms = (1, dice.pick(&[600, 3_000]));

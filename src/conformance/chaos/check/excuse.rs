@@ -90,7 +90,7 @@ impl Excuse {
                 guarantees("The node had not granted the lock to this holder.")
             }
             Self::Outage => guarantees("Once faults and quarantine have ended"),
-            Self::LateReplies => guarantees("stays true while late replies keep arriving"),
+            Self::LateReplies => guarantees("On Redis, `is_ready()` stays true while late replies"),
             Self::Quarantine => tickets("A node that may have lost data no longer counts."),
             Self::RevivedTicket => tickets("A used ticket can become valid again after"),
             Self::UndoneTooLate => tickets("cannot roll back the unfinished call within one TTL"),

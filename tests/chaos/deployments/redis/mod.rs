@@ -181,7 +181,7 @@ impl Masters {
             "fleet admit" => self.admit(stage).await,
             _ => {
                 let proxies: Vec<_> = nodes.iter().map(|index| &self.proxies[*index]).collect();
-                network::inject(name, stage, nodes, &proxies).await;
+                network::inject_into_redis(name, stage, nodes, &proxies).await;
             }
         }
     }

@@ -250,6 +250,9 @@ fn ended_ticket(site: &Site<'_>) -> Option<Vec<Entry>> {
 /// Turns at least 5 s of one client's successful probes into failures.
 fn refusals(site: &Site<'_>) -> Option<Vec<Entry>> {
     let client = site.client_beside(0)?;
+    // Every moment of the initial quarantine would select the same probes, those of the first faults.
+    site.past().find(|entry| entry.event.is_granted_probe())?;
+
     let mut entries = site.history.entries.clone();
     let mut first = None;
     for entry in entries.iter_mut().filter(|entry| entry.client == client && entry.at >= site.at) {

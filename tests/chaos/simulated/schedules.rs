@@ -214,7 +214,7 @@ fn checker_reports_planted_violations() {
         ("lock not renewed", 70),
         ("repeated job", 75),
         ("ticket ended early", 60),
-        ("free lock refused", 45),
+        ("free lock refused", 50),
     ] {
         assert!(rates[kind].planted >= 10 && rates[kind].percent() >= floor, "{kind}: {rates:?}");
     }

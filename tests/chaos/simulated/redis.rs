@@ -324,12 +324,9 @@ impl Redis {
                 // A reply is late after a round trip of 200 ms.
                 effects = if slowest_ms > 100 { vec![Latency, LateReplies] } else { vec![Latency] };
             }
-            "late replies" => {
-                link.latency_ms = (1, dice.pick(&[600, 3_000]));
-                effects.push(LateReplies);
-            }
             _ => link.latency_ms = (1, dice.pick(&[600, 3_000])),
         }
+        effects.extend((name == "late replies").then_some(LateReplies));
         effects.extend((name.starts_with("lost") && percent < 100).then_some(Intermittent));
         // Without `CLIENT KILL`, the requests of an old connection can follow those of the next.
         effects.extend((!self.may_kill).then_some(Reordering));

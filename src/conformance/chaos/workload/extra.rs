@@ -21,6 +21,7 @@ use super::{
     client::Client,
     hold::{Hold, keep_and_end},
     operator,
+    spawned::ClosureEnd,
 };
 use crate::{FencedGuard, LeadError, Locker, Partitions};
 
@@ -33,7 +34,7 @@ pub(super) async fn partitions(client: &Client) {
     let ttl = client.plan().ttl;
     let since = client.now();
     let term = async |guard: &FencedGuard| {
-        Hold::fenced(client, guard, since).keep_with_work(client.dice.up_to(ttl * 4)).await;
+        Hold::fenced(client, guard, since).keep_with_work(client.dice.up_to(ttl * 4)).await
     };
 
     let duration = client.dice.up_to(ttl * 6);
@@ -45,7 +46,7 @@ pub(super) async fn partitions(client: &Client) {
         } else {
             let lead = client
                 .locker
-                .lead_partitions(&name, PARTITIONS, async |guard, _| term(guard).await);
+                .lead_partitions(&name, PARTITIONS, async |guard, _| drop(term(guard).await));
             timeout(duration, lead).await.map_or(Ok(()), |ended| ended.map(drop))
         }
     };
@@ -59,24 +60,24 @@ async fn lead_and_drain(
     name: &str,
     count: usize,
     duration: Duration,
-    term: impl AsyncFn(&FencedGuard) + Copy,
+    term: impl AsyncFn(&FencedGuard) -> Option<ClosureEnd> + Copy,
 ) -> Result<(), LeadError> {
     // The workload is not `Send`, so each task lends it the guard, as it would to a blocking task.
     let (sender, terms) = mpsc::unbounded();
     let owning = async move |guard, _| {
-        let (finish, finished) = oneshot::channel::<()>();
+        let (finish, finished) = oneshot::channel::<Option<ClosureEnd>>();
         sender.unbounded_send((guard, finish)).ok();
-        finished.await
+        // This task can run long after the term, and the token is cancelled only when it returns.
+        finished.await.map(drop)
     };
     let partitions = Partitions::new(count).drain_timeout(Duration::from_secs(2));
     let lead = locker.lead_partitions_until(name, partitions, sleep(duration), owning);
 
     let work = terms.for_each_concurrent(None, async |(guard, finish)| {
-        let is_finished =
-            guard.cancellation_token().run_until_cancelled(term(&guard)).await.is_some();
+        let finished = guard.cancellation_token().run_until_cancelled(term(&guard)).await;
         drop(guard);
-        if is_finished {
-            finish.send(()).ok();
+        if let Some(end) = finished {
+            finish.send(end).ok();
         }
     });
     join(lead, work).await.0

@@ -7,6 +7,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::super::history::{Event, Id};
 
+/// The sender of [`Work::finished`].
+pub(super) type ClosureEnd = oneshot::Sender<()>;
+
 pub(super) struct Work {
     pub(super) hold: Id,
     pub(super) token: CancellationToken,

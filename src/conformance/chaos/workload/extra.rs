@@ -33,8 +33,9 @@ pub(super) async fn partitions(client: &Client) {
     let name = format!("{}partitions", client.plan().prefix);
     let ttl = client.plan().ttl;
     let since = client.now();
-    let term = async |guard: &FencedGuard| {
-        Hold::fenced(client, guard, since).keep_with_work(client.dice.up_to(ttl * 4)).await
+    let term = async |guard: &FencedGuard, lender: Option<ClosureEnd>| {
+        let mut hold = Hold::fenced(client, guard, since);
+        hold.keep_lent_with_work(client.dice.up_to(ttl * 4), lender).await;
     };
 
     let duration = client.dice.up_to(ttl * 6);
@@ -46,7 +47,7 @@ pub(super) async fn partitions(client: &Client) {
         } else {
             let lead = client
                 .locker
-                .lead_partitions(&name, PARTITIONS, async |guard, _| drop(term(guard).await));
+                .lead_partitions(&name, PARTITIONS, async |guard, _| term(guard, None).await);
             timeout(duration, lead).await.map_or(Ok(()), |ended| ended.map(drop))
         }
     };
@@ -60,24 +61,25 @@ async fn lead_and_drain(
     name: &str,
     count: usize,
     duration: Duration,
-    term: impl AsyncFn(&FencedGuard) -> Option<ClosureEnd> + Copy,
+    term: impl AsyncFn(&FencedGuard, Option<ClosureEnd>) + Copy,
 ) -> Result<(), LeadError> {
     // The workload is not `Send`, so each task lends it the guard, as it would to a blocking task.
     let (sender, terms) = mpsc::unbounded();
     let owning = async move |guard, _| {
-        let (finish, finished) = oneshot::channel::<Option<ClosureEnd>>();
-        sender.unbounded_send((guard, finish)).ok();
-        // This task can run long after the term, and the token is cancelled only when it returns.
-        finished.await.map(drop)
+        let (finish, finished) = oneshot::channel::<()>();
+        let (_running, ended) = oneshot::channel();
+        sender.unbounded_send((guard, finish, ended)).ok();
+        finished.await
     };
     let partitions = Partitions::new(count).drain_timeout(Duration::from_secs(2));
     let lead = locker.lead_partitions_until(name, partitions, sleep(duration), owning);
 
-    let work = terms.for_each_concurrent(None, async |(guard, finish)| {
-        let finished = guard.cancellation_token().run_until_cancelled(term(&guard)).await;
+    let work = terms.for_each_concurrent(None, async |(guard, finish, ended)| {
+        let token = guard.cancellation_token();
+        let is_finished = token.run_until_cancelled(term(&guard, Some(ended))).await.is_some();
         drop(guard);
-        if let Some(end) = finished {
-            finish.send(end).ok();
+        if is_finished {
+            finish.send(()).ok();
         }
     });
     join(lead, work).await.0

@@ -110,6 +110,10 @@ fn lead_and_wait_outlast_an_outage_but_not_a_wrong_password() {
 #[ignore = "slow"]
 fn waiting_run_reports_a_server_that_refuses_writes() {
     let fleet = used_fleet(1);
+    // Redis 6 exempts scripts from `min-replicas-to-write`.
+    if !fleet[0].is_at_least(7) {
+        return;
+    }
     assert!(run(&fleet, &["run", "setup", "true"]).status.success());
     fleet[0].ok(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
 

@@ -187,6 +187,10 @@ async fn a_standalone_server_at_the_dead_cluster_masters_address_is_not_written_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_foreign_cluster_at_the_dead_cluster_masters_address_is_not_written_to() {
+    // Redis 6 lacks `cluster-port`.
+    if !Server::start().is_at_least(7) {
+        return;
+    }
     // With a different bus port, our nodes cannot detect the new ID and keep listing the address.
     let node = Cluster::node(&["--cluster-port", &free_port().to_string()]);
     let foreign = Cluster::form(vec![node], 1);

@@ -107,6 +107,10 @@ async fn refused_subscribe_is_retried_later_on_a_new_connection_only() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn granted_permission_restores_notifications_without_a_reconnect() {
+    // Redis 6 lacks `acl_check_cmd`, so the client detects a missing permission only by a refusal.
+    if !Server::start().is_at_least(7) {
+        return;
+    }
     let check = async |revoke: &str, grant: &str| {
         let server = Server::start();
         let locker = as_user(&server, "app", &[revoke]).connect().await.unwrap();

@@ -178,8 +178,12 @@ async fn foreign_cluster_at_a_dead_masters_address_is_not_written_to() {
     assert_eq!(foreign.info("commandstats").get("cmdstat_evalsha"), None);
 }
 
-/// Makes all nodes announce a proxy as the address of server 0.
-fn announce_proxy(cluster: &Cluster) -> Proxy {
+/// Makes all nodes announce a proxy as the address of server 0. Returns `None` on Redis 6, where a
+/// running node keeps listing its own former port.
+fn announce_proxy(cluster: &Cluster) -> Option<Proxy> {
+    if !cluster.servers()[0].is_at_least(7) {
+        return None;
+    }
     let proxy = Proxy::start(cluster.servers()[0].port());
     cluster.servers()[0].ok(&["CONFIG", "SET", "cluster-announce-port", &proxy.port().to_string()]);
     for server in cluster.servers() {
@@ -187,7 +191,7 @@ fn announce_proxy(cluster: &Cluster) -> Proxy {
             server.command(&["CLUSTER", "NODES"]).into_text().unwrap().contains(&proxy.addr())
         });
     }
-    proxy
+    Some(proxy)
 }
 
 fn three_masters() -> Cluster {
@@ -198,7 +202,7 @@ fn three_masters() -> Cluster {
 #[ignore = "slow"]
 async fn call_is_not_repeated_after_a_lost_reply() {
     let cluster = three_masters();
-    let proxy = announce_proxy(&cluster);
+    let Some(proxy) = announce_proxy(&cluster) else { return };
     lose_reply(&connect(&cluster.url_of(1)), &cluster.servers()[0], &proxy, KEY).await;
 }
 
@@ -206,7 +210,7 @@ async fn call_is_not_repeated_after_a_lost_reply() {
 #[ignore = "slow"]
 async fn request_that_arrives_after_its_connection_closed_runs_once() {
     let cluster = three_masters();
-    let proxy = announce_proxy(&cluster);
+    let Some(proxy) = announce_proxy(&cluster) else { return };
     let workload = Workload::start(&cluster.url_of(1));
 
     proxy.hold_requests();

@@ -36,6 +36,15 @@ fn every_mutant_has_a_killer() {
     assert!(killers.is_empty(), "killers without a mutant: {:?}", killers.keys());
 }
 
+#[test]
+fn hunt_lists_only_existing_mutants() {
+    let mut hunted: toml::Table = read(root().join("tests/mutants/hunt.toml")).parse().unwrap();
+    for mutant in catalog::mutants(root()) {
+        hunted.remove(&mutant.name);
+    }
+    assert!(hunted.is_empty(), "hunt.toml has unknown mutants: {hunted:?}");
+}
+
 /// Returns the suite and the path of each slow test. A test that a macro defines has no module here.
 fn slow_tests() -> Vec<(String, String)> {
     let mut tests = Vec::new();
